@@ -9,6 +9,7 @@
 #include "codec/id_since.hpp"
 #include "message/claim.hpp"
 #include "message/crashes.hpp"
+#include "message/large.hpp"
 #include "message/packer.hpp"
 #include "message/queue_names.hpp"
 #include "settling/cancelled_lines.hpp"
@@ -333,7 +334,7 @@ void plan_unstarted(planned& plan, const work& w, std::uint32_t jobs_per_part, u
                     line_returner& returner) {
   if (w.unstarted().empty()) return;
   const message& m = w.what().msg;
-  packer rest(kBatchBytes, std::min(jobs_per_part, most_jobs(m)));
+  packer rest(jobs_per_part == kOnePart ? kSmallBytes : kBatchBytes, std::min(jobs_per_part, most_jobs(m)));
   give_back_lines(plan, w.what(), lines_of(m), &w.unstarted(), rest, returner);
   publish_all(plan.what, rest, {m.queue, 0, false, m.reply, m.priority, m.headers}, now, random);
 }

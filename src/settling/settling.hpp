@@ -42,6 +42,9 @@ struct tally {
   }
 };
 
+/// As `jobs_per_part`: the jobs stay in one message, although their ids make it larger than a sender's.
+inline constexpr std::uint32_t kOnePart = UINT32_MAX - 1;
+
 class measures;
 
 struct settling_settings {

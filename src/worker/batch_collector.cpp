@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <array>
 #include <iterator>
+#include <unordered_set>
 #include <utility>
 
 #include "codec/progressed.hpp"
@@ -21,6 +22,9 @@ constexpr std::uint64_t kMaxCollectedMessages = 60'000;
 constexpr std::size_t kMaxFillingGroups = 64;
 /// After so long without a job of a batch task, the next message of another task shrinks the window again.
 constexpr std::chrono::seconds kWindowStays{5};
+constexpr std::chrono::milliseconds kCheckWindowsAfter{10};
+/// Each check frees this fraction of a full window. With one call, a backlog would pass at 100 calls a second.
+constexpr std::size_t kFreedFraction = 16;
 
 /// The members of a job that hold for its whole call, as JSON with a comma in front of each.
 std::string time_limits_of(const decoded_job& job) {
@@ -52,7 +56,8 @@ result_wish wish_of(const work& w) {
 
 }  // namespace
 
-batch_collector::batch_collector(tracker_context& context, consumed_queues& queues) : c_(context), queues_(queues) {
+batch_collector::batch_collector(tracker_context& context, consumed_queues& queues, const held_deliveries& held)
+    : c_(context), queues_(queues), held_(held) {
   if (c_.settings.tasks == nullptr) return;
   charging_.tasks = c_.settings.tasks;
   charging_.retries = c_.settings.settling.retries;
@@ -76,7 +81,8 @@ batch_collector::batch_collector(tracker_context& context, consumed_queues& queu
 
 // ---- collecting ----
 
-std::vector<std::uint32_t> batch_collector::sharing_lines(consumed_queue& queue, const message& m) {
+std::vector<std::uint32_t> batch_collector::sharing_lines(consumed_queue& queue, const message& m,
+                                                          std::chrono::milliseconds& wait) {
   std::vector<std::uint32_t> sharing;
   std::uint64_t room = 0;
   // A suspect may have crashed a worker, and a job that starts once must not die of another one's crash.
@@ -91,17 +97,19 @@ std::vector<std::uint32_t> batch_collector::sharing_lines(consumed_queue& queue,
       if (task == nullptr || !task->batch || (job->retry_count > 0 && runs_alone(line))) continue;
       sharing.push_back(i);
       room = std::max(room, room_of(*task));
+      wait = std::max(wait, batch_of(*task).wait);
     }
   }
   const loop::clock::time_point now = c_.events.now();
   if (!sharing.empty()) {
     // The next message must be here before the last jobs of this one are called.
-    resize(queue, sharing.size() == 1 ? room : room / sharing.size() + 2);
+    resize(queue, sharing.size() == 1 ? room : (room - 1) / sharing.size() + 2);
     queue.collected = now;
-  } else if (queue.collects != 0 && now - queue.collected > kWindowStays) {
+  } else if (queue.collects != 0 && now - queue.collected > kWindowStays && groups_.empty()) {
     queue.collects = 0;
     queues_.resize(queue);
   }
+  watch_windows();
   return sharing;
 }
 
@@ -146,6 +154,7 @@ std::shared_ptr<work> batch_collector::collect(delivery d, work::ended on_ended)
     add({w, line, now + batch.wait});
   }
   call_soon();
+  watch_windows();
   return w;
 }
 
@@ -171,6 +180,71 @@ std::uint64_t batch_collector::room_of(const registered_task& task) const noexce
 
 bool batch_collector::has_surplus(const registered_task& task) const noexcept {
   return waiting_.find(&task)->second > room_of(task);
+}
+
+// ---- full windows ----
+
+void batch_collector::watch_windows() {
+  if (groups_.empty() || std::exchange(checks_windows_, true)) return;
+  c_.events.after(kCheckWindowsAfter, [this] { check_windows(); });
+}
+
+void batch_collector::check_windows() {
+  checks_windows_ = false;
+  struct load {
+    std::size_t messages = 0;
+    std::size_t of_other_tasks = 0;
+    std::size_t bytes = 0;
+    std::size_t largest = 0;
+  };
+  std::unordered_map<const consumed_queue*, load> loads;
+  for (const auto& [token, a] : held_) {
+    load& l = loads[a.queue];
+    ++l.messages;
+    l.of_other_tasks += a.collected ? 0 : 1;
+    l.bytes += a.running->what().msg.data.size();
+    l.largest = std::max(l.largest, a.running->what().msg.data.size());
+  }
+  for (const auto& [queue, l] : loads) {
+    const window w = queues_.window_of(*queue);
+    // While a thread is free, a window grows to the prefetch.
+    const std::uint32_t most =
+        queue->large ? w.most
+                     : std::max({w.messages, queue->collects, c_.settings.most.messages / queue->window_shares()});
+    // RabbitMQ's prefetch follows the sizes only roughly, and the store next to it has half of the bytes.
+    const bool is_full = l.messages >= most || l.bytes + l.largest > w.bytes / (c_.can.pushes_messages ? 2 : 1);
+    if (is_full && l.of_other_tasks < c_.handlers.threads()) make_room(*queue, l.messages - l.of_other_tasks);
+  }
+}
+
+void batch_collector::make_room(const consumed_queue& queue, std::size_t messages) {
+  const loop::clock::time_point now = c_.events.now();
+  std::map<std::uint64_t, group*> by_age;
+  std::unordered_set<const batch_work*> waiting;
+  std::size_t jobs = 0;
+  for (auto& [key, g] : groups_) {
+    const auto& [number, first] = *g.begin();
+    const auto held = held_.find(first.owner->token());
+    if (held == held_.end() || held->second.queue != &queue) continue;
+    // Its call makes room.
+    if (first.due <= now || g.size() >= batch_of(*first.owner->place_of(first.line).task).size) return;
+    by_age.emplace(number, &g);
+    jobs += g.size();
+    for (const auto& each : g) waiting.insert(each.second.owner.get());
+  }
+  if (2 * waiting.size() <= messages) return;
+  if (!std::exchange(full_window_logged_, true)) {
+    c_.log.log(LEVERET_WARNING, "calls_begin_early", {},
+               std::to_string(jobs) + " jobs that wait for calls of batch tasks fill the prefetch of \"" + queue.name +
+                   "\", so the oldest calls begin early; for fuller calls, raise --prefetch or --max-memory");
+  }
+  std::size_t freed = 0;
+  for (const auto& [number, g] : by_age) {
+    g->begin()->second.due = now;
+    freed += g->size();
+    if (freed >= jobs / kFreedFraction) break;
+  }
+  call_soon();
 }
 
 // ---- calling ----
@@ -299,6 +373,7 @@ void batch_collector::on_call_ended(const std::shared_ptr<work>& call) {
   const std::vector<collected_job>& jobs = ended.mapped();
   calls_on_threads_ -= batch_of(*jobs.front().owner->place_of(jobs.front().line).task).defers ? 0 : 1;
   call_soon();
+  watch_windows();
   std::vector<failed_line> failures = call->take_failures();
   if (failures.empty()) {
     for (const collected_job& job : jobs) add(job);

@@ -3,9 +3,10 @@
 ///
 /// A group has the jobs that may share a call. It is ready when it is full, or its first job has waited long enough. It
 /// goes on filling until a thread is free for it. One full call waits in the pool, so that no thread waits for the
-/// loop.
+/// loop. If waiting jobs fill a window, no other job of their queue can come, so the oldest groups are ready too.
 #pragma once
 
+#include <chrono>
 #include <cstdint>
 #include <map>
 #include <memory>
@@ -23,13 +24,14 @@ namespace leveret::core {
 class batch_collector {
  public:
   /// Warns of limits that keep calls from filling.
-  batch_collector(tracker_context& context, consumed_queues& queues);
+  batch_collector(tracker_context& context, consumed_queues& queues, const held_deliveries& held);
 
   /// Whether the worker has a batch task.
   [[nodiscard]] bool any() const noexcept { return !waiting_.empty(); }
   /// The lines of a delivery that may share calls. Adapts the queue's window to them. The runner gives each other job
-  /// of a batch task a call of its own.
-  [[nodiscard]] std::vector<std::uint32_t> sharing_lines(consumed_queue& queue, const message& m);
+  /// of a batch task a call of its own. Raises `wait` to that of their tasks.
+  [[nodiscard]] std::vector<std::uint32_t> sharing_lines(consumed_queue& queue, const message& m,
+                                                         std::chrono::milliseconds& wait);
   /// The settlement that publishes these lines apart from the others.
   [[nodiscard]] planned plan_split(const delivery& d, const std::vector<std::uint32_t>& sharing);
   /// As pool::run, for a delivery of which all lines may share calls.
@@ -56,6 +58,10 @@ class batch_collector {
   [[nodiscard]] std::uint64_t room_of(const registered_task& task) const noexcept;
   void resize(consumed_queue& queue, std::uint64_t messages);
   void add(const collected_job& job);
+  void watch_windows();
+  void check_windows();
+  /// Ends the waits of the queue's oldest groups, if waiting jobs are in more than half of its `messages`.
+  void make_room(const consumed_queue& queue, std::size_t messages);
   void call_soon();
   /// Begins all calls that may begin, and sets the timer for the next one. Returns whether there was any.
   bool call_ready();
@@ -69,6 +75,7 @@ class batch_collector {
 
   tracker_context& c_;
   consumed_queues& queues_;
+  const held_deliveries& held_;
   task_search search_;
   run_settings charging_;                                              // for the line_returner
   std::unordered_map<const registered_task*, std::uint64_t> waiting_;  // collected jobs of each batch task
@@ -80,6 +87,8 @@ class batch_collector {
   priority_order order_;
   loop::timer_id timer_ = 0;
   bool calls_soon_ = false;
+  bool checks_windows_ = false;
+  bool full_window_logged_ = false;
 };
 
 }  // namespace leveret::core

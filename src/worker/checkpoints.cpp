@@ -188,11 +188,16 @@ void checkpoints::add_records(settlement& s, held_delivery& a) {
 }
 
 std::uint32_t checkpoints::jobs_per_part(const held_delivery& a) const {
-  const std::uint64_t ran = a.running->lines() - a.running->unstarted().size();
+  // Only one message can take the delivery's place in front of a backlog.
+  if (c_.can.replaces_in_place && a.unstarted != unstarted_jobs::republished) return kOnePart;
+  const std::uint64_t running = a.running->unended().size();
+  const std::uint64_t ran = a.running->lines() - a.running->unstarted().size() - running;
+  // What one thread runs at a time: a job, a call of a batch task, or some coroutines.
+  const std::uint64_t unit = std::max<std::uint64_t>(running / c_.handlers.handler_threads(), 1);
   const auto elapsed = std::max<std::int64_t>(1, (c_.events.now() - a.since) / std::chrono::milliseconds(1));
   const std::uint64_t part =
       ran * static_cast<std::uint64_t>(c_.patience.count()) / static_cast<std::uint64_t>(elapsed);
-  return static_cast<std::uint32_t>(std::clamp<std::uint64_t>(part, 1, UINT32_MAX));
+  return static_cast<std::uint32_t>(std::clamp<std::uint64_t>(part - part % unit, unit, UINT32_MAX));
 }
 
 }  // namespace leveret::core

@@ -31,7 +31,7 @@ class checkpoints {
 
   /// Adds the records of jobs to any settlement of the delivery.
   void add_records(settlement& s, held_delivery& a);
-  /// How many jobs this worker starts in the time that a job may wait, based on this delivery.
+  /// For idle workers: how many jobs this worker starts in the time that a job may wait, based on this delivery.
   [[nodiscard]] std::uint32_t jobs_per_part(const held_delivery& a) const;
 
  private:

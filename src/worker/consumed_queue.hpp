@@ -1,6 +1,7 @@
 /// A queue that a worker consumes, and the deliveries that the worker holds. Used on the loop only.
 #pragma once
 
+#include <chrono>
 #include <cstdint>
 #include <memory>
 #include <optional>
@@ -39,7 +40,9 @@ struct consumed_queue {
   bool parks = false;        ///< its last message was parked, which needs no thread
   bool start_once = false;   ///< a job that may start only once has come
   bool offering = false;     ///< is asking whether other workers have room
+  std::uint32_t swaps = 0;   ///< the least window while it takes the messages that replace those behind long jobs
   loop::clock::time_point offered{};
+  loop::clock::time_point next_offer{};
   loop::clock::time_point turn_until{};  ///< a message that comes before this time is here for the queue's turn
   std::uint32_t collects = 0;            ///< the least window, which calls of batch tasks need to be full; 0: none
   loop::clock::time_point collected{};   ///< when the last job of a batch task came
@@ -99,8 +102,9 @@ struct held_delivery {
   std::shared_ptr<work> running;
   consumed_queue* queue = nullptr;
   loop::clock::time_point since;
-  std::size_t origin = 0;  ///< see `lost_deliveries::origin_of`
-  bool collected = false;  ///< its jobs share calls of batch tasks
+  std::size_t origin = 0;                  ///< see `lost_deliveries::origin_of`
+  bool collected = false;                  ///< its jobs share calls of batch tasks
+  std::chrono::milliseconds batch_wait{};  ///< the longest `wait` of these tasks
 
   hold_state hold = hold_state::held;
   unstarted_jobs unstarted = unstarted_jobs::stay;

@@ -26,7 +26,8 @@ bool has_queue(const std::vector<std::unique_ptr<consumed_queue>>& queues, const
 /// count as begun if the worker is killed. `sharing::adapt` allows more if the jobs are quick.
 std::uint32_t first_most(const tracker_context& c, const consumed_queue& queue) {
   const std::vector<std::string>& once = c.settings.start_once;
-  const bool few = std::find(once.begin(), once.end(), queue.base_name()) != once.end();
+  // Jobs with permits come from the store, where the first workers would take all of them.
+  const bool few = is_permit_queue(queue.name) || std::find(once.begin(), once.end(), queue.base_name()) != once.end();
   const std::uint32_t most = few ? std::min(c.handlers.threads(), c.settings.most.messages) : c.settings.most.messages;
   return std::max(most / queue.window_shares(), 1u);
 }
@@ -241,7 +242,7 @@ window consumed_queues::window_of(const consumed_queue& queue) const {
   if (!c_.can.pushes_messages && queue.rivals) {
     messages = std::min(messages + c_.handlers.threads(), c_.settings.most.messages);
   }
-  return {queue.throttled ? 0 : std::max(messages, queue.collects),
+  return {queue.throttled ? 0 : std::max({messages, queue.collects, queue.swaps}),
           std::max<std::uint64_t>(c_.settings.most.bytes / family, 1), std::max(queue.most, queue.collects)};
 }
 

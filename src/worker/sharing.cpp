@@ -53,6 +53,8 @@ void sharing::tick_threads() {
   const std::uint64_t ran = free ? 0 : running_now();
   const bool busy = !free && !held_.empty();
   const bool stuck = busy && std::exchange(ran_, ran) == ran;
+  const loop::clock::time_point now = c_.events.now();
+  if (!stuck) moved_ = now;
   if (free || held_.empty()) unthrottle_all();
   // A thread may become free without an event: in the middle of a message, when it stops waiting for a key, or when its
   // process has started.
@@ -65,6 +67,7 @@ void sharing::tick_threads() {
     } else if (adapt(*queue, free)) {
       again = true;
     }
+    if (busy) return_surplus(*queue);
     queue->peak = queue->held;
   }
   std::unordered_set<const consumed_queue*> served;
@@ -74,21 +77,74 @@ void sharing::tick_threads() {
     served.insert(a.queue);
     threads_go_on = threads_go_on || a.unstarted != unstarted_jobs::wait_for_turn || a.running->started();
   }
-  const loop::clock::time_point now = c_.events.now();
   waiting_queues waiting;
   for (const auto& [token, a] : held_) {
+    if (is_overdue(a)) waiting[a.queue] = true;
     if (!a.starts_jobs() || a.queue->ordered || !a.running->has_unstarted()) continue;
     again = true;
     // If the queue is throttled, messages that have just arrived are returned too.
     if (now - a.since < c_.patience && !a.queue->throttled) continue;
-    const bool too_long = c_.can.delivery_timeout && now - a.since >= c_.settings.most_waiting;
-    if (a.unstarted == unstarted_jobs::wait_for_turn && threads_go_on && !a.running->started() && !too_long) continue;
-    loop::clock::time_point& since = waiting.emplace(a.queue, a.since).first->second;
-    since = std::min(since, a.since);
+    if (a.unstarted == unstarted_jobs::wait_for_turn && threads_go_on && !a.running->started()) continue;
+    waiting.emplace(a.queue, false);
+    if (a.running->started()) a.queue->next_offer = {};  // its rest may be work for many workers
   }
   offer_some(waiting);
   if (busy && !stuck && !served.empty()) give_turns(served);
   if (again) watch_threads();
+}
+
+bool sharing::is_overdue(const held_delivery& a) const {
+  const loop::clock::time_point now = c_.events.now();
+  const std::chrono::milliseconds limit = c_.can.delivery_timeout ? c_.settings.most_waiting : c_.settings.long_job;
+  if (!a.starts_jobs() || now - a.since < limit) return false;
+  const work& w = *a.running;
+  // An ordered message cannot be split, and a broker that pushes would send it here again.
+  if (a.queue->ordered && (c_.can.pushes_messages || w.started())) return false;
+  if (w.has_unstarted()) return c_.can.delivery_timeout || now - moved_ >= limit;
+  // The wait for a call begins again in the next worker, so leaving earlier could delay these jobs forever.
+  return a.collected && now - std::max(a.since, moved_) >= std::max(limit, a.batch_wait) &&
+         w.unended().size() > w.running_lines(w.lines()).size();
+}
+
+std::vector<delivery_token> sharing::waiting_in(const consumed_queue& queue) const {
+  std::vector<delivery_token> tokens;
+  for (const auto& [token, a] : held_) {
+    if (a.queue == &queue && a.starts_jobs() && (a.running->has_unstarted() || is_overdue(a))) tokens.push_back(token);
+  }
+  // RabbitMQ puts each released message in front.
+  std::sort(tokens.rbegin(), tokens.rend());
+  return tokens;
+}
+
+// The jobs have become slower since these messages were taken. The window stays full, so they do not come back here.
+void sharing::return_surplus(consumed_queue& queue) {
+  if (c_.can.pushes_messages || queue.throttled || queue.held == 0) return;
+  const std::uint32_t window = queues_.window_of(queue).messages;
+  if (queue.held <= window) return;
+  const std::vector<delivery_token> tokens = waiting_in(queue);
+  for (std::size_t i = 0; i + window < tokens.size(); ++i) {
+    const held_delivery& a = held_.at(tokens[i]);
+    if (c_.events.now() - a.since >= c_.settings.long_job && !a.running->started())
+      give_back_unstarted_(tokens[i], false);
+  }
+}
+
+// A thread that becomes free must find a job of each priority here. So later messages come before these leave.
+void sharing::swap_waiting(consumed_queue& queue) {
+  static_cast<void>(queue.size.too_many(c_.handlers.threads()));
+  queue.swaps = queue.held + 2 * c_.handlers.threads();
+  queue.offering = true;
+  queues_.resize(queue);
+  c_.events.after(c_.patience, [this, &queue, tokens = waiting_in(queue)] {
+    queue.swaps = 0;
+    queue.offering = false;
+    if (c_.stopping) return;
+    queues_.resize(queue);
+    for (const delivery_token token : tokens) {
+      const auto found = held_.find(token);
+      if (found != held_.end() && found->second.starts_jobs()) give_back_unstarted_(token, false);
+    }
+  });
 }
 
 std::uint64_t sharing::running_now() const {
@@ -168,7 +224,9 @@ void sharing::offer_some(const waiting_queues& waiting) {
   constexpr std::size_t kOffersAtOnce = 16;
   std::vector<consumed_queue*> queues;
   for (const auto& queue : queues_.all()) {
-    if (waiting.count(queue.get()) != 0) queues.push_back(queue.get());
+    const auto found = waiting.find(queue.get());
+    if (found != waiting.end() && (found->second || c_.events.now() >= queue->next_offer))
+      queues.push_back(queue.get());
   }
   if (queues.size() > kOffersAtOnce) {
     std::stable_sort(queues.begin(), queues.end(),
@@ -177,25 +235,32 @@ void sharing::offer_some(const waiting_queues& waiting) {
   }
   for (consumed_queue* const queue : queues) {
     queue->offered = c_.events.now();
-    offer(*queue, queue->offered - waiting.at(queue));
+    offer(*queue, waiting.at(queue));
   }
 }
 
 // A worker with room takes ready messages immediately. So if any are ready, no worker has room.
-void sharing::offer(consumed_queue& queue, loop::clock::duration waited) {
+void sharing::offer(consumed_queue& queue, bool overdue) {
   if (std::exchange(queue.offering, true)) return;
-  c_.broker.glance(queue.name, [this, &queue, waited](const std::vector<queue_stats>& found, const maybe_failure& why) {
-    queue.offering = false;
-    if (c_.stopping || why || found.empty()) return;
-    const bool none_ready = found.front().ready == 0;
-    // A broker that pushes messages does not count a worker that takes no more messages.
-    const bool others = found.front().consumers.value_or(1) > (c_.can.pushes_messages && queue.throttled ? 0u : 1u);
-    if (c_.can.delivery_timeout && waited >= c_.settings.most_waiting) {
-      share(queue, none_ready);
-    } else if (others && none_ready) {
-      share_if_none_waits(queue, 0);
-    }
-  });
+  c_.broker.glance(
+      queue.name, [this, &queue, overdue](const std::vector<queue_stats>& found, const maybe_failure& why) {
+        queue.offering = false;
+        if (c_.stopping || why || found.empty()) return;
+        const bool none_ready = found.front().ready == 0;
+        // A broker that pushes messages does not count a worker that takes no more messages.
+        const bool others = found.front().consumers.value_or(1) > (c_.can.pushes_messages && queue.throttled ? 0u : 1u);
+        if (!none_ready) queue.next_offer = queue.offered + 3 * c_.patience;
+        const bool needs_choice = queue.rivals && !c_.can.pushes_messages && !queue.ordered && !queue.large;
+        if (overdue && others && needs_choice && !none_ready) {
+          swap_waiting(queue);
+        } else if (overdue && (others || c_.can.delivery_timeout)) {
+          share(queue, none_ready);
+          // By then a worker with room has taken them.
+          if (needs_choice) c_.events.after(2 * c_.patience, [this, &queue] { unthrottle(queue); });
+        } else if (others && none_ready) {
+          share_if_none_waits(queue, 0);
+        }
+      });
 }
 
 // A worker with room takes ready messages of any priority. So if any are ready, no worker has room. A broker that
@@ -217,16 +282,16 @@ void sharing::share_if_none_waits(consumed_queue& queue, std::size_t next) {
 }
 
 void sharing::share(consumed_queue& queue, bool republish) {
-  std::vector<delivery_token> tokens;
+  const std::vector<delivery_token> tokens = waiting_in(queue);
+  if (tokens.empty()) return;
   std::uint32_t running = 0;
   for (const auto& [token, a] : held_) {
-    if (a.queue != &queue || !a.starts_jobs()) continue;
-    if (a.running->started()) ++running;
-    if (a.running->has_unstarted()) tokens.push_back(token);
+    if (a.queue != &queue || !a.starts_jobs() || !a.running->started()) continue;
+    // The parts of a split message have work for one thread each.
+    const std::size_t threads =
+        republish && !a.collected ? a.running->running_lines(c_.handlers.handler_threads()).size() : 1;
+    running += std::max(static_cast<std::uint32_t>(threads), 1u);
   }
-  if (tokens.empty()) return;
-  // Starts with the last one, because RabbitMQ puts each released message in front.
-  std::sort(tokens.rbegin(), tokens.rend());
   if (c_.can.pushes_messages) {
     queue.most = std::min(queue.most, std::max(running, 1u));
   } else {

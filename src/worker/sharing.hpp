@@ -3,7 +3,8 @@
 ///
 /// While the worker has messages, the loop checks the threads every `patience`. If all of them still run the same jobs,
 /// the worker takes no more messages until one is free. For messages that have waited for that long, it asks the broker
-/// whether another worker has room, and returns them if there is one.
+/// whether another worker has room, and returns them if there is one. Messages behind long jobs are *overdue* after
+/// a while, and return even if all workers are busy.
 ///
 /// A thread that goes on with the next job of a batch is never free. So whenever threads have gone on, the queues that
 /// take no messages get one for their turn, if no other worker has taken it.
@@ -14,6 +15,7 @@
 #include <unordered_map>
 #include <unordered_set>
 #include <utility>
+#include <vector>
 
 #include "worker/consumed_queues.hpp"
 
@@ -43,8 +45,8 @@ class sharing {
   void unthrottle(consumed_queue& queue);
 
  private:
-  /// Since when the messages of each queue have waited for a thread, for those that could go to other workers.
-  using waiting_queues = std::unordered_map<consumed_queue*, loop::clock::time_point>;
+  /// The queues with messages that could go to other workers, and whether one of them is overdue.
+  using waiting_queues = std::unordered_map<consumed_queue*, bool>;
 
   void tick_threads();
   /// Changes when any thread continues with another job.
@@ -56,7 +58,13 @@ class sharing {
   /// Lets throttled queues take a message if they have ready ones. `served`: those with jobs that wait here.
   void give_turns(const std::unordered_set<const consumed_queue*>& served);
   void offer_some(const waiting_queues& waiting);
-  void offer(consumed_queue& queue, loop::clock::duration waited);
+  void offer(consumed_queue& queue, bool overdue);
+  /// Whether its unstarted jobs must return even if no worker is free.
+  [[nodiscard]] bool is_overdue(const held_delivery& a) const;
+  /// The deliveries of a queue with jobs that could go to other workers, starting with the last one.
+  [[nodiscard]] std::vector<delivery_token> waiting_in(const consumed_queue& queue) const;
+  void return_surplus(consumed_queue& queue);
+  void swap_waiting(consumed_queue& queue);
   /// Returns its messages, unless lower-priority ones are waiting in one of the queues, starting at `next`.
   void share_if_none_waits(consumed_queue& queue, std::size_t next);
   void share(consumed_queue& queue, bool republish);
@@ -68,8 +76,9 @@ class sharing {
   const held_deliveries& held_;
   const giving_back give_back_unstarted_;
   bool threads_timer_ = false;
-  std::uint64_t ran_ = 0;      ///< `running_now` at the last check
-  std::size_t throttled_ = 0;  ///< queues
+  std::uint64_t ran_ = 0;            ///< `running_now` at the last check
+  loop::clock::time_point moved_{};  ///< the last check at which a thread was free or had another job
+  std::size_t throttled_ = 0;        ///< queues
   bool giving_turns_ = false;
 };
 

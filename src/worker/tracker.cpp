@@ -55,7 +55,7 @@ tracker::tracker(transport& t, loop& l, pool& p, tracker_settings settings, rand
           [this] { look_for_ends(); }),
       checkpoints_(c_, held_, settler_, [this](const std::shared_ptr<work>& w) { on_ended(w); }),
       starts_(c_, queues_, held_),
-      batches_(c_, queues_),
+      batches_(c_, queues_, held_),
       lost_(c_, held_),
       quarantine_(c_, queues_, held_, settler_,
                   [this](consumed_queue& queue, delivery&& d) { run(queue, std::move(d)); }),
@@ -154,8 +154,9 @@ void tracker::run(consumed_queue& queue, delivery&& d) {
   const delivery_token token = d.token;
   const bool once = starts_once(d.msg);
   bool collected = false;
+  std::chrono::milliseconds batch_wait{};
   if (batches_.any()) {
-    const std::vector<std::uint32_t> sharing = batches_.sharing_lines(queue, d.msg);
+    const std::vector<std::uint32_t> sharing = batches_.sharing_lines(queue, d.msg, batch_wait);
     collected = !sharing.empty();
     if (collected && sharing.size() + 1 < split_lines(d.msg.data.view()).size()) {
       return settler_.move_on(queue, d, batches_.plan_split(d, sharing));
@@ -169,6 +170,7 @@ void tracker::run(consumed_queue& queue, delivery&& d) {
   held_delivery& a = held_[token];
   a.origin = origin;
   a.collected = collected;
+  a.batch_wait = batch_wait;
   a.running = std::move(w);
   a.queue = &queue;
   a.since = c_.events.now();
@@ -227,7 +229,7 @@ bool tracker::has_cancelled(const work& w) {
 
 void tracker::settle(held_delivery& a) {
   work& w = *a.running;
-  const std::uint32_t part = a.is_shared() ? checkpoints_.jobs_per_part(a) : UINT32_MAX;
+  const std::uint32_t part = a.is_shared() || c_.can.replaces_in_place ? checkpoints_.jobs_per_part(a) : UINT32_MAX;
   const auto ran = w.lines() - static_cast<std::uint32_t>(w.unstarted().size());
   const unix_ms now = c_.events.wall();
   const unix_ms since = now - std::chrono::duration_cast<std::chrono::milliseconds>(c_.events.now() - a.since).count();

@@ -6,6 +6,7 @@
 
 #include "base/wall_clock.hpp"
 #include "message/queue_names.hpp"
+#include "transports/in_place.hpp"
 #include "transports/replayed.hpp"
 
 namespace leveret::core::memory {
@@ -36,7 +37,7 @@ stored_ptr take_ready(queue& q) {
   return s;
 }
 
-void store(broker& b, queue& q, message m, unix_ms now, bool note_id) {
+void store(broker& b, queue& q, message m, unix_ms now, bool note_id, std::uint64_t place = 0) {
   auto s = std::make_unique<stored>();
   s->msg = std::move(m);
   s->id_noted = note_id;
@@ -44,7 +45,7 @@ void store(broker& b, queue& q, message m, unix_ms now, bool note_id) {
     const unix_ms due = s->msg.due;
     q.delayed.emplace(due, std::move(s));
   } else {
-    s->place = ++b.last_place;
+    s->place = place != 0 ? place : ++b.last_place;
     put_ready(q, std::move(s));
   }
 }
@@ -290,19 +291,21 @@ settle_outcome settle_one(connection& c, settlement& s, unix_ms now, touched_que
       }
     }
     touched.add(*found->second.by->from);
+    lease& held = found->second;
+    const message* const in_place = message_in_place(s, held.by->from->name);
     if (!s.final) {
-      lease& held = found->second;
       held.by->held_bytes += s.publish.front().data.size();
       held.by->held_bytes -= held.what->msg.data.size();
       forget(b, *held.what);
       held.what->id_noted = false;
       held.what->msg = std::move(s.publish.front());
-      s.publish.erase(s.publish.begin());
     }
-    for (message& m : s.publish) {
+    for (std::size_t i = s.final ? 0 : 1; i < s.publish.size(); ++i) {
+      message& m = s.publish[i];
+      const std::uint64_t place = &m == in_place ? std::exchange(held.what->place, ++b.last_place) : 0;
       queue* q = find_queue(b, m.queue);
       touched.add(*q);
-      store(b, *q, std::move(m), now, false);
+      store(b, *q, std::move(m), now, false, place);
     }
     for (dead_job& job : s.dead) {
       std::deque<dead_entry>& list = b.dead[job.queue];

@@ -239,6 +239,8 @@ time_point consumer::next_look() const {
   if (must_look_ || looked_in_ != driver_.session_id()) return {};
   time_point next = is_owner_ ? beat_at_ : kNever;
   for (const auto& [id, s] : subs_) {
+    // With a backlog it never has room between two rounds, but messages may have returned in front of its place.
+    if (s.is_woken && s.place != kNoPlace) next = std::min(next, looked_ + kLookEvery);
     if (!s.has_room()) continue;
     if (s.is_woken) return {};
     if (s.place != kNoPlace && looked_ < s.waits_since + kOverdue) next = std::min(next, s.waits_since + kOverdue);

@@ -7,6 +7,7 @@
 
 #include "base/faults.hpp"
 #include "message/queue_names.hpp"
+#include "transports/in_place.hpp"
 #include "transports/postgresql/client/message_rows.hpp"
 #include "transports/postgresql/client/settlement_rows.hpp"
 #include "transports/postgresql/driver/consumer.hpp"
@@ -32,17 +33,24 @@ std::string check_queues(const settlement& s, session& db, const address& at) {
 
 /// The arguments of v1_round that say what is settled.
 struct settling : settlement_rows {
-  void add(std::int64_t ref, std::int64_t msg, const settlement& s, unix_ms now, const transport_limits& lim) {
+  void add(std::int64_t ref, std::int64_t msg, const std::string& queue, const settlement& s, unix_ms now,
+           const transport_limits& lim) {
     (s.final ? ended : stepped).add(msg);
     const bool replaces = !s.final && !s.publish.empty();
     if (replaces) add_message(parts, msg, s.publish.front(), now);
-    settlement_rows::add(ref, s, replaces ? 1 : 0, now, lim);
+    const message* const in_place = message_in_place(s, queue);
+    returns_in_place = returns_in_place || in_place != nullptr;
+    for (std::size_t i = replaces ? 1 : 0; i < s.publish.size(); ++i) {
+      add_message(messages, &s.publish[i] == in_place ? -msg : ref, s.publish[i], now);
+    }
+    settlement_rows::add(ref, s, s.publish.size(), now, lim);
   }
 
   array ended{array::of::numbers};
   array stepped{array::of::numbers};
   array released{array::of::numbers};
   array parts;
+  bool returns_in_place = false;
 };
 
 }  // namespace
@@ -189,14 +197,15 @@ void consumer::round(session& db) {
   const unix_ms now = driver_.events().wall();
   std::int64_t ref = 0;
   for (const ending_at& e : chosen) {
-    const std::int64_t msg = held_.at(e->what.token).msg;
-    e->is_release ? all.released.add(msg) : all.add(ref, msg, e->what, now, driver_.lim());
+    const lease& l = held_.at(e->what.token);
+    e->is_release ? all.released.add(l.msg) : all.add(ref, l.msg, subs_.at(l.sub).queue, e->what, now, driver_.lim());
     e->is_sent = true;
     ++ref;
   }
   all.add_notices(now);
   rows found;
   try {
+    if (all.returns_in_place) db.call_newer("v1_returns_in_place", {});  // updates the functions of an older release
     faults::hit(faults::point::before_commit);
     found = db.call("v1_round", {driver_.id(), db.id(), all.ended, all.stepped, all.released, all.parts, all.messages,
                                  all.results, all.dead, all.keys, takes, all.gates.all()});

@@ -79,7 +79,13 @@ BEGIN
   RETURN (SELECT seq FROM ready WHERE queue = wanted ORDER BY seq LIMIT 1);
 END $$;
 
--- Stores what follows from deliveries. `parts` replace the messages that are their `ref`.
+-- The functions of an earlier release would put all `messages` of `settle` at the end. They lack this one.
+CREATE OR REPLACE FUNCTION v1_returns_in_place() RETURNS boolean LANGUAGE sql AS $$
+  SELECT true
+$$;
+
+-- Stores what follows from deliveries. `parts` replace the messages that are their `ref`. One of `messages` with a
+-- negative `ref` swaps places with the lease of the message `-ref` (transports/in_place.hpp).
 CREATE OR REPLACE FUNCTION settle(
   ended bigint[], stepped bigint[], parts v1_message[], messages v1_message[], results v1_result[],
   dead_jobs v1_dead_job[], keys v1_released_key[])
@@ -88,7 +94,12 @@ DECLARE
   p v1_message;
   k v1_released_key;
   woken text[];
+  places jsonb;
 BEGIN
+  IF cardinality(messages) > 0 THEN
+    SELECT jsonb_object_agg(m.ref, (SELECT seq FROM leased WHERE msg = -m.ref)) INTO places
+    FROM unnest(messages) m WHERE m.ref < 0;
+  END IF;
   WITH gone AS (DELETE FROM leased WHERE msg = ANY (ended) RETURNING ordered, queue),
        bodies AS (DELETE FROM body WHERE msg = ANY (ended))
   SELECT array_agg(queue) INTO woken FROM gone WHERE ordered;  -- it may be another worker's turn
@@ -112,6 +123,13 @@ BEGIN
   END IF;
   IF cardinality(messages) > 0 THEN
     PERFORM store_messages(messages);
+    FOREACH p IN ARRAY messages LOOP
+      CONTINUE WHEN places ->> p.ref::text IS NULL;
+      WITH moved AS (
+        UPDATE ready SET seq = (places ->> p.ref::text)::bigint
+        WHERE queue = p.queue AND seq = (SELECT msg FROM body WHERE id = p.id AND queue = p.queue) RETURNING msg)
+      UPDATE leased SET seq = moved.msg FROM moved WHERE leased.msg = -p.ref;
+    END LOOP;
     woken := woken || ARRAY(SELECT DISTINCT queue FROM unnest(messages));
   END IF;
   IF woken IS NOT NULL THEN

@@ -23,6 +23,7 @@ BEGIN
   END IF;
   IF part = 'worker' THEN
     functions := functions || '{v1_join, v1_consume, v1_leave, v1_look, v1_round, v1_cancelled, v1_clean, v1_lead,
+                                v1_returns_in_place,
                                 v1_stop_leading, v1_report, v1_last_number, v1_purge, v1_revise_dead, v1_erase,
                                 v1_news, v1_pass_on, v1_keep_report, v1_stay_alive, v1_hand_over, v1_counts_costs}';
   END IF;
@@ -52,6 +53,7 @@ BEGIN
     SELECT new.oid::regprocedure AS added, acl.grantee::regrole AS role
     FROM (VALUES ('v1_job_stats', 'v1_stats'), ('v1_find_message', 'v1_find'), ('v1_end_waiting', 'v1_cancel'),
                  ('v1_erase', 'v1_purge'), ('v1_damage', 'v1_hello'), ('v1_news', 'v1_look'),
+                 ('v1_returns_in_place', 'v1_look'),
                  ('v1_pass_on', 'v1_look'), ('v1_keep_report', 'v1_look'), ('v1_stay_alive', 'v1_look'),
                  ('v1_dead_that_fit', 'v1_dead'), ('v1_hand_over', 'v1_look'), ('v1_gates_with_oldest', 'v1_gates'),
                  ('v1_tell_in_transaction', 'v1_change_gates'), ('v1_counts_costs', 'v1_look'),

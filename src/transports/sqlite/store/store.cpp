@@ -360,7 +360,7 @@ bool store::drop_delayed(unix_ms due, message_key msg, queue_key queue) {
   return true;
 }
 
-void store::publish(const message& m, queue_key queue, unix_ms now) {
+void store::publish(const message& m, queue_key queue, unix_ms now, std::int64_t place) {
   const message_key msg = next_seq();
   const auto bytes = static_cast<std::int64_t>(m.data.size());
   const auto jobs = static_cast<std::int64_t>(m.jobs);
@@ -368,7 +368,7 @@ void store::publish(const message& m, queue_key queue, unix_ms now) {
   if (m.due > now) {
     add_delayed(m.due, msg, queue, jobs, bytes);
   } else {
-    add_ready(queue, msg, msg, jobs, bytes);
+    add_ready(queue, place != 0 ? place : msg, msg, jobs, bytes);
   }
 }
 
@@ -460,8 +460,9 @@ bool store::end(owner_key owner, const lease& l) {
   return true;
 }
 
-bool store::replace(owner_key owner, lease& l, const message& m) {
+bool store::replace(owner_key owner, lease& l, const message& m, bool gives_up_place) {
   if (drop_lease_.run(owner, l.msg, l.number) == 0) return false;
+  if (gives_up_place) l.seq = next_seq();
   l.jobs = static_cast<std::int64_t>(m.jobs);
   l.bytes = static_cast<std::int64_t>(m.data.size());
   drop_body_.run(l.msg);

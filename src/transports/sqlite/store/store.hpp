@@ -137,7 +137,8 @@ class store {
 
   // Messages.
   /// Ignores a message whose id already exists: it was sent again because its outcome was unknown.
-  void publish(const message& m, queue_key queue, unix_ms now);
+  /// `place`: that of a lease which has given it up. 0: at the end.
+  void publish(const message& m, queue_key queue, unix_ms now, std::int64_t place = 0);
   /// Moves up to `limit` due messages to their queues. Returns their number.
   std::size_t move_due(unix_ms now, std::size_t limit);
   [[nodiscard]] std::optional<unix_ms> first_due();
@@ -154,7 +155,7 @@ class store {
   /// Deletes the message. Returns false if the lease does not exist any more (fenced).
   [[nodiscard]] bool end(owner_key owner, const lease& l);
   /// Replaces the leased message with `m`. It stays leased. Returns false if the lease is lost.
-  [[nodiscard]] bool replace(owner_key owner, lease& l, const message& m);
+  [[nodiscard]] bool replace(owner_key owner, lease& l, const message& m, bool gives_up_place = false);
   /// Returns the message to its old place. `charge`: counts as a crash. Returns false if fenced.
   bool give_back(owner_key owner, const lease& l, bool charge);
   /// Reads the messages of leases from their bodies, in a read transaction.

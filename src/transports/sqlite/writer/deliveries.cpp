@@ -5,6 +5,7 @@
 #include <string>
 #include <utility>
 
+#include "transports/in_place.hpp"
 #include "transports/sqlite/writer/calls.hpp"
 
 namespace leveret::core::sqlite {
@@ -107,22 +108,31 @@ settle_outcome deliveries::settle_one(settlement& s) {
     if (file_.db.find_queue(m.queue)) continue;
     return {settle_status::failed, no_queue("settle: cannot publish to", m.queue, file_.at.path).text};
   }
-  lease l = h.l;
+  lease l = current_lease(s.token);
+  const std::int64_t place = l.seq;
+  const message* const in_place = message_in_place(s, subs_.at(h.sub).queue);
   const bool part = !s.final && !s.publish.empty();
   const bool ours = s.final ? file_.db.end(owner_.key(), l)
-                    : part  ? file_.db.replace(owner_.key(), l, s.publish.front())
+                    : part  ? file_.db.replace(owner_.key(), l, s.publish.front(), in_place != nullptr)
                             : file_.db.holds(owner_.key(), l);
   if (!ours) return end(settle_status::fenced, "the delivery was lost and is another consumer's");
+  // add_effects then ignores this message, because its id exists.
+  if (in_place != nullptr) file_.db.publish(*in_place, l.queue, file_.events.wall(), place);
   add_effects(file_.db, s, part ? 1 : 0, file_.events.wall());
-  if (part) replaced_.emplace_back(s.token, l);
+  if (part) replaced_[s.token] = l;
   return s.final ? end(settle_status::settled, {}) : settle_outcome{settle_status::settled, {}};
+}
+
+const lease& deliveries::current_lease(delivery_token token) const {
+  const auto found = replaced_.find(token);
+  return found != replaced_.end() ? found->second : held_.at(token).l;
 }
 
 void deliveries::step(release_op& op) {
   for (const delivery_token token : op.tokens) {
     const auto found = held_.find(token);
     if (found == held_.end() || ended_.count(token) != 0) continue;
-    file_.db.give_back(owner_.key(), found->second.l, false);
+    file_.db.give_back(owner_.key(), current_lease(token), false);
     subs_.free_room(found->second);
     ended_.insert(token);
   }

@@ -31,6 +31,8 @@ class deliveries {
   void rolled_back();
 
  private:
+  /// With the changes of the running transaction.
+  [[nodiscard]] const lease& current_lease(delivery_token token) const;
   [[nodiscard]] settle_outcome settle_one(settlement& s);
   void forget(delivery_token token);
 
@@ -46,7 +48,7 @@ class deliveries {
   std::vector<lease> give_backs_;
   // About the running transaction.
   std::unordered_set<delivery_token> ended_;
-  std::vector<std::pair<delivery_token, lease>> replaced_;  // deliveries that became smaller
+  std::unordered_map<delivery_token, lease> replaced_;  // deliveries that became smaller
 };
 
 }  // namespace leveret::core::sqlite

@@ -1,0 +1,149 @@
+"""A worker holds only jobs that it will start soon."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections import Counter
+from types import SimpleNamespace
+
+import leveret
+import pytest
+from support.processes import PATIENCE, Broker, until
+
+pytestmark = pytest.mark.long("waits behind long jobs")
+
+DATABASES = pytest.mark.parametrize("broker", ["sqlite", "postgresql"], indirect=True)
+
+
+class Site:
+    """Workers of one thread in this process. Their jobs note their starts, and then wait."""
+
+    def __init__(self, broker: Broker, running: contextlib.ExitStack) -> None:
+        self.broker, self.running = broker, running
+        self.started: list[tuple[str, object]] = []
+        self.over = threading.Event()
+        self.tasks = self._declare("sender")
+
+    def _declare(self, worker: str) -> SimpleNamespace:
+        app, queue = self.running.enter_context(leveret.App(self.broker.url)), self.broker.queue
+
+        def run(name: object, seconds: float) -> None:
+            self.started.append((worker, name))
+            self.over.wait(seconds)
+
+        def call(events: list[dict]) -> None:
+            self.started.extend((worker, event["user"]) for event in events)
+
+        return SimpleNamespace(
+            app=app,
+            work=app.task(name="work", queue=queue)(run),
+            pair=app.batch_task(name="pair", queue=queue, size=2, wait=0.1)(call),
+            digest=app.batch_task(name="digest", queue=queue, size=2, wait=600, group_by="user")(call),
+            ordered=app.task(name="ordered", queue=queue, ordered=True, key="name")(run),
+        )
+
+    def add_worker(self, name: str) -> None:
+        self.running.enter_context(self._declare(name).app.worker(threads=1))
+
+    def names(self) -> list[object]:
+        return [name for _, name in self.started]
+
+    def send_backlog(self, **options: object) -> None:
+        """Send jobs that take one worker 30 s."""
+        for _ in range(150):
+            self.tasks.work.options(**options).send("later", 0.2)
+
+    def check_that_another_worker_starts(self, names: list[object]) -> None:
+        self.add_worker("stuck")
+        until(lambda: "long" in self.names(), "the long job starts")
+        self.add_worker("other")
+        until(lambda: set(names) <= set(self.names()) or self.names().count("later") > 100, "jobs start")
+        assert sorted(name for name in self.names() if name in names) == names
+
+
+@pytest.fixture
+def site(broker: Broker):
+    with contextlib.ExitStack() as running:
+        made = Site(broker, running)
+        yield made
+        made.over.set()
+
+
+@DATABASES
+@pytest.mark.parametrize("seconds", [600, 1], ids=["one long job", "slower jobs"])
+def test_prefetched_jobs_return_in_front_of_the_backlog(site: Site, seconds: int) -> None:
+    for job in [("quick", 0)] * 100 + [("long", seconds)] * (1 if seconds > 1 else 8) + [(n, 0) for n in range(20)]:
+        site.tasks.work.send(*job)
+    site.send_backlog()
+    site.check_that_another_worker_starts([*range(20)])
+    assert ("other", 19) in site.started or site.started.count(("stuck", "long")) < 8
+
+
+@pytest.mark.nightly("jobs leave after 10 s")
+def test_jobs_from_the_store_of_rabbitmq_return_in_front_of_its_backlog(node, tmp_path) -> None:
+    url = f"{node.add_vhost('held-jobs')}?results=sqlite:///{tmp_path}/store.db"
+    with contextlib.ExitStack() as running:
+        site = Site(Broker(url, "jobs", tmp_path), running)
+        try:
+            # The store has the delayed jobs.
+            site.tasks.work.options(delay=2).send_many([("long", 600), (0, 0), (1, 0)])
+            site.tasks.work.options(delay=2).send(2, 0)
+            for _ in range(2):  # more than both workers prefetch
+                site.send_backlog(delay=2)
+            site.check_that_another_worker_starts([0, 1, 2])
+        finally:
+            site.over.set()
+
+
+@DATABASES
+@pytest.mark.each_broker_in_ci
+def test_the_rest_of_a_message_returns_in_front_of_the_backlog(site: Site) -> None:
+    # With their ids, these jobs are more than a sender puts into one message.
+    jobs = site.tasks.work.send_many([("long", 600)] + [(n, 0) for n in range(1000)])
+    site.send_backlog()
+    site.check_that_another_worker_starts([*range(1000)])
+    site.over.set()
+    assert [job.result(PATIENCE) for job in jobs] == [None] * 1001
+
+
+@DATABASES
+@pytest.mark.parametrize("backlog", ["high", "normal"])
+def test_an_urgent_job_leaves_a_long_job_although_no_worker_is_free(site: Site, backlog: str) -> None:
+    urgent = site.tasks.work.options(priority="high")
+    urgent.send("long", 600)
+    urgent.send("urgent", 0)
+    site.send_backlog(priority=backlog)
+    site.check_that_another_worker_starts(["urgent"])
+
+
+@DATABASES
+def test_a_call_and_an_ordered_job_leave_a_long_job(site: Site) -> None:
+    site.add_worker("stuck")
+    site.tasks.pair.send({"user": "first"}).result(PATIENCE)
+    site.tasks.work.send("long", 600)
+    until(lambda: "long" in site.names(), "the long job starts")
+    jobs = [site.tasks.pair.send({"user": 1}), site.tasks.ordered.send(2, 0)]
+    until(lambda: all(job.state() == "running" for job in jobs), "the worker has prefetched both")
+    site.add_worker("other")
+    until(lambda: {("other", 1), ("other", 2)} <= set(site.started), "the other worker runs both")
+
+
+@pytest.mark.parametrize(("users", "text"), [(200, ""), (50, "x" * 800_000)], ids=["messages", "bytes"])
+def test_a_full_window_starts_the_oldest_calls(site: Site, users: int, text: str) -> None:
+    site.add_worker("only")
+    for user in range(users):
+        site.tasks.digest.send({"user": user, "text": text})
+    site.tasks.work.send("other", 0).result(PATIENCE)
+    early = [name for name in site.names() if name != "other"]
+    assert early == [*range(len(early))]
+    assert 0 < len(early) < users
+
+
+@pytest.mark.parametrize("broker", ["rabbitmq"], indirect=True)
+def test_workers_that_were_idle_share_ordered_jobs(site: Site) -> None:
+    for name in "abcd":
+        site.add_worker(name)
+    site.tasks.ordered.send_many((key, 0.005) for key in range(1000))
+    until(lambda: len(site.started) == 1000, "all jobs start")
+    assert max(Counter(worker for worker, _ in site.started).values()) <= 500
