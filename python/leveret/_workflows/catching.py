@@ -21,6 +21,7 @@ from leveret._workflows.blocks import inside_step
 from leveret._workflows.branches import are_others_alive, here, is_older_sibling, tick
 from leveret._workflows.descendants import cancel_unless_spared, cancelled_children, unfinished_groups
 from leveret._workflows.mistakes import Mistake
+from leveret._workflows.store_threads import to_store_thread
 from leveret._workflows.waiting import final, leaves
 
 if TYPE_CHECKING:
@@ -134,7 +135,7 @@ class Catch:
     async def let_branches_pass(self) -> None:
         """Wait until the other branches have met their stored steps, because the undo must know of those."""
         steps, met, until = self._steps, -1, 0.0
-        stored = int(await asyncio.to_thread(steps.read, BEFORE_UNDO) or steps.kept.totals[STEP])
+        stored = int(await to_store_thread(steps.read, BEFORE_UNDO) or steps.kept.totals[STEP])
         while (found := len(self._met & steps.kept.values.keys())) < stored:
             if found > met:
                 met, until = found, time.monotonic() + _PATIENCE

@@ -27,6 +27,7 @@ from leveret._types.objects import MOST_CLASSES
 from leveret._types.signature import is_hashable
 from leveret._workflows.child_ends import each_child, read_copy, read_ends, read_few, write_copy
 from leveret._workflows.child_limits import SharedLimit, inherited_headers, shared_limits
+from leveret._workflows.store_threads import to_store_thread
 from leveret._workflows.waiting import final
 from leveret._workflows.waits import check_may_wait, deadline, timeout_of
 from leveret._workflows.ways import with_blocks
@@ -65,7 +66,7 @@ async def in_thread(function: Callable[..., Any], *args: Any) -> Any:
         callers_loop.set(loop)
         return function(*args)
 
-    return await asyncio.to_thread(run, asyncio.get_running_loop())
+    return await to_store_thread(run, asyncio.get_running_loop())
 
 
 def start(steps: Steps, name: str, jobs: Iterable[Any]) -> Group:
@@ -392,7 +393,7 @@ class Later:
     async def __aiter__(self) -> AsyncIterator[Any]:
         """Wait for the children, and yield their values."""
         values = await self._values(iter)
-        while some := await asyncio.to_thread(_take, values):
+        while some := await to_store_thread(_take, values):
             for value in some:
                 yield value
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import logging
 import os
@@ -19,6 +18,7 @@ from leveret._jobs.steps_format import Step, read_step
 from leveret._workflows.child_jobs import Group
 from leveret._workflows.children import MONTH
 from leveret._workflows.sent_jobs import read_sent, write_sent
+from leveret._workflows.store_threads import to_store_thread
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -94,12 +94,12 @@ async def step_async(
 ) -> Any:
     """Do what `CurrentJob.step_async` describes."""
     if steps.caught:
-        kept = await asyncio.to_thread(steps.begin, "step", name, for_result=True)
+        kept = await to_store_thread(steps.begin, "step", name, for_result=True)
     else:
         kept = steps.begin("step", name, for_result=True)
     codec = _codec(steps, name, function)
     if kept is not None and kept.children:
-        return await asyncio.to_thread(_value, steps, name, kept, codec)
+        return await to_store_thread(_value, steps, name, kept, codec)
     if kept is not None:
         return _value(steps, name, kept, codec)
     began = now()
@@ -121,4 +121,4 @@ async def step_async(
                 return value
         with steps.inside(name):
             value = await (function(*args, **kwargs) if value is None else value)
-        return await asyncio.to_thread(_finish, steps, name, value, codec, began)
+        return await to_store_thread(_finish, steps, name, value, codec, began)

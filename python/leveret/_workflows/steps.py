@@ -33,6 +33,7 @@ from leveret._workflows.progress import HeldProgress
 from leveret._workflows.room import Room
 from leveret._workflows.running_steps import RunningSteps
 from leveret._workflows.step_errors import KeptError, read_error
+from leveret._workflows.store_threads import to_store_thread
 from leveret._workflows.timeouts import Timeouts
 from leveret._workflows.timers import timers_around
 from leveret._workflows.turns import LAST, Turns
@@ -218,16 +219,16 @@ class Steps:
         """Keep the failures on which a call depends, and wait for its turn. Raise what it has raised before."""
         failures = self.failures
         if self.catch.must_announce:
-            await asyncio.to_thread(self.catch.announce)
+            await to_store_thread(self.catch.announce)
         if self._ways.is_due(call):
             await turns.take(0)  # other branches meet their kept steps
-            await asyncio.to_thread(self._ways.go_on, call)
+            await to_store_thread(self._ways.go_on, call)
         if (due := failures.due(call)) is not None:
-            await asyncio.to_thread(failures.keep, call, due)
+            await to_store_thread(failures.keep, call, due)
         if not self.knows(call.key):
-            await asyncio.to_thread(self.read, call.key)
+            await to_store_thread(self.read, call.key)
         if cause := self._meet(call):
-            await asyncio.to_thread(failures.store, *cause)
+            await to_store_thread(failures.store, *cause)
         if call.earlier is None and self.read(call.key) is None:
             await self._ways.repeat(call, turns)
             await self._prepare_new(call, turns)
@@ -240,7 +241,7 @@ class Steps:
             await self._timeouts.repeat(call, call.earlier, turns)
             self._raise_earlier(call)
         if self.catch.state:
-            await asyncio.to_thread(self.catch.meet, call)
+            await to_store_thread(self.catch.meet, call)
 
     def _meet(self, call: Call) -> tuple[str, KeptError] | None:
         """Look up how a call has failed before, and do what `Undos.meet` does."""
