@@ -392,7 +392,7 @@ class FaultyPostgres(FaultyServer):
         }
 
     def _cut_answer(self, chance: random.Random, _wait: Callable[[float], object]) -> None:
-        self.tell(f"cut-at down {chance.randrange(200)} 1 {chance.choice(('v1_publish(', 'v1_round('))}")
+        self.tell(f"cut-at down {chance.randrange(200)} 1 {chance.choice(('v1_publish(', 'v1_full_round('))}")
 
     def _end_sessions(self) -> None:
         self._primary.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'")

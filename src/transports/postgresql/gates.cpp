@@ -2,6 +2,7 @@
 
 #include <chrono>
 #include <leveret/error.hpp>
+#include <memory>
 #include <optional>
 #include <string>
 #include <utility>
@@ -19,19 +20,25 @@ namespace {
 /// An opening is one statement, however many children there are. So it gets this much more time for each.
 constexpr std::chrono::milliseconds kTimeForAChild{1};
 
-entry_page entries_of(session& db, const entry_query& query) {
+statement entries_statement(const entry_query& query) {
+  return {"v1_entries",
+          {query.gate, array(query.keys), query.from, as_bigint(query.limit), std::int64_t{kEntryPageBytes}}};
+}
+
+entry_page entries_of(const std::string& gate, const rows& found) {
   entry_page page;
-  for (const row& each : db.call("v1_entries", {query.gate, array(query.keys), query.from, as_bigint(query.limit),
-                                                std::int64_t{kEntryPageBytes}})) {
+  for (const row& each : found) {
     page.more = each.is_null(0);
-    if (!page.more) page.entries.push_back({query.gate, each.text(0), each.text(1), each.flag(2), each.number(3)});
+    if (!page.more) page.entries.push_back({gate, each.text(0), each.text(1), each.flag(2), each.number(3)});
   }
   return page;
 }
 
 /// The value that has won against `lost`. It cannot change any more, but its gate may have expired.
 std::string earlier_value(session& db, const gate_entry& lost) {
-  const entry_page page = entries_of(db, {lost.gate, {lost.key}});
+  const entry_query query{lost.gate, {lost.key}};
+  const statement read = entries_statement(query);
+  const entry_page page = entries_of(lost.gate, db.call(read.function, read.arguments));
   return page.entries.empty() ? lost.value : page.entries.front().value;
 }
 
@@ -58,16 +65,22 @@ array opening_row(const std::optional<group_opening>& opening) {
   return one;
 }
 
-gate_answer store_changes(requests& server, session& db, const gate_changes& changes) {
+statement changes_statement(requests& server, session& db, const gate_changes& changes) {
   declare_queues(changes, db);
   if (const std::string why = cannot_count_costs(&changes, db, server.at()); !why.empty()) throw unsupported(why);
   const unix_ms now = server.events().wall();
   gate_rows others;
   others.add(changes, now);
   faults::hit(faults::point::before_commit);
-  const rows found = db.call_slowly(
-      "v1_change_gates", {others.all(), staged_rows(changes.staged, now, server.lim()), opening_row(changes.opening)},
-      kTimeForAChild * (changes.opening ? changes.opening->children : 0));
+  statement change{"v1_change_gates", {}, statement::effect::durable};
+  change.arguments.emplace_back(others.all());  // a list in braces would copy them
+  change.arguments.emplace_back(staged_rows(changes.staged, now, server.lim()));
+  change.arguments.emplace_back(opening_row(changes.opening));
+  if (changes.opening) change.longer = kTimeForAChild * changes.opening->children;
+  return change;
+}
+
+gate_answer answer_to(const gate_changes& changes, session& db, const rows& found) {
   faults::hit(faults::point::after_commit);
   gate_answer answer;
   answer.earlier.resize(changes.entries.size());
@@ -84,21 +97,24 @@ gate_answer store_changes(requests& server, session& db, const gate_changes& cha
 }  // namespace
 
 void change_gates(requests& server, gate_changes changes, transport::reply<gate_answer> then) {
-  server.ask<gate_answer>(
+  const auto all = std::make_shared<const gate_changes>(std::move(changes));
+  server.share<gate_answer>(
       "store what jobs wait for", std::move(then),
-      [&server, changes = std::move(changes)](session& db) { return store_changes(server, db, changes); });
+      [&server, all](session& db) { return changes_statement(server, db, *all); },
+      [all](session& db, const rows* found) { return answer_to(*all, db, *found); });
 }
 
 void read_gates(requests& server, gate_query query, transport::reply<std::vector<gate_info>> then) {
-  server.ask<std::vector<gate_info>>("read what jobs wait for", std::move(then), [q = std::move(query)](session& db) {
+  const auto first = [q = std::move(query)](session&) {
+    return statement{"v1_gates_with_oldest",
+                     {array(q.names), array(q.jobs), q.prefix, q.after, as_bigint(q.limit), as_bigint(q.holders)},
+                     statement::effect::reads,
+                     true};
+  };
+  const auto read = [first](session& db, const rows* newer) {
     std::vector<gate_info> gates;
-    const array names(q.names);
-    const array jobs(q.jobs);
-    const std::vector<argument> asked{names, jobs, q.prefix, q.after, as_bigint(q.limit), as_bigint(q.holders)};
-    std::optional<rows> newer = db.call_newer("v1_gates_with_oldest", asked);
-    const bool has_oldest = newer.has_value();
-    const rows found = newer ? std::move(*newer) : db.call("v1_gates", asked);
-    for (const row& each : found) {
+    const bool has_oldest = newer != nullptr;
+    for (const row& each : has_oldest ? *newer : db.call("v1_gates", first(db).arguments)) {
       if (gates.empty() || gates.back().gate != each.view(0)) {
         gates.push_back({each.text(0),
                          each.text(1),
@@ -116,12 +132,15 @@ void read_gates(requests& server, gate_query query, transport::reply<std::vector
         gates.back().holders.push_back({each.text(9), each.text(10), each.text(11), each.number(12)});
     }
     return gates;
-  });
+  };
+  server.share<std::vector<gate_info>>("read what jobs wait for", std::move(then), first, read);
 }
 
 void read_entries(requests& server, entry_query query, transport::reply<entry_page> then) {
-  server.ask<entry_page>("read the steps of a job", std::move(then),
-                         [query = std::move(query)](session& db) { return entries_of(db, query); });
+  const auto read = [gate = query.gate](session&, const rows* found) { return entries_of(gate, *found); };
+  server.share<entry_page>(
+      "read the steps of a job", std::move(then),
+      [query = std::move(query)](session&) { return entries_statement(query); }, read);
 }
 
 }  // namespace leveret::core::postgresql

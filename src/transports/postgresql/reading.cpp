@@ -225,10 +225,13 @@ void queue_counter::complete(queue_stats& capped, session& db, loop& clock) {
 
 void glance(requests& server, const std::string& queue, transport::reply<std::vector<queue_stats>> then) {
   const std::string doing = "look at \"" + queue + "\"";
-  server.ask<std::vector<queue_stats>>(doing, std::move(then), [&server, queue, doing](session& db) {
+  const auto first = [&server, queue, doing](session& db) {
     if (!queue.empty()) need_queue(db, queue, doing, server.at());
+    return statement{"v1_glance", {word{queue}}};
+  };
+  server.share<std::vector<queue_stats>>(doing, std::move(then), first, [](session&, const rows* found) {
     std::vector<queue_stats> all;
-    for (const row& each : db.call("v1_glance", {word{queue}})) {
+    for (const row& each : *found) {
       all.push_back({each.text(0), each.count(1), {}, {}, {}, {}, {}, each.count(2)});
     }
     return all;
@@ -246,10 +249,14 @@ void browse(requests& server, const browse_query& query, transport::reply<messag
 }
 
 void find_message(requests& server, const message_search& search, transport::reply<found_messages> then) {
-  server.ask<found_messages>("find jobs", std::move(then), [search](session& db) {
-    const std::optional<rows> answer =
-        db.call_newer("v1_find_message", {array(search.jobs), array(search.message_ids), search.seek, search.counts});
-    if (!answer) return find_queue_by_queue(db, search);
+  const auto first = [search](session&) {
+    return statement{"v1_find_message",
+                     {array(search.jobs), array(search.message_ids), search.seek, search.counts},
+                     statement::effect::reads,
+                     true};
+  };
+  server.share<found_messages>("find jobs", std::move(then), first, [search](session& db, const rows* answer) {
+    if (answer == nullptr) return find_queue_by_queue(db, search);
     found_messages found;
     for (const row& each : *answer) {
       if (each.view(9) == "more") {

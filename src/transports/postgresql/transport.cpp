@@ -15,6 +15,7 @@
 #include "transports/postgresql/handing_over.hpp"
 #include "transports/postgresql/reading.hpp"
 #include "transports/postgresql/removing.hpp"
+#include "transports/progress_outbox.hpp"
 
 namespace leveret::core {
 namespace postgresql {
@@ -24,13 +25,19 @@ class postgresql_transport final : public database_transport, parts::transaction
  public:
   postgresql_transport(const address& to, loop& l, const transport_limits& lim, store_need need)
       : driver_(to, l, lim, need),
-        results_(driver_),
+        requests_(driver_),
+        urgent_(driver_),
+        progress_(driver_),
+        results_(driver_, requests_),
         consumer_(driver_, results_),
         publisher_(driver_),
-        requests_(driver_),
-        hand_overs_(driver_) {
-    // A kill repeats the jobs that wait for a hand-over, so these get every other turn.
-    driver_.start({&consumer_, &hand_overs_, &publisher_, &requests_, &hand_overs_, &results_, &hand_overs_});
+        outbox_(l, [this](report r, done then) {
+          progress_.share("store progress", std::move(then), [r = std::move(r)](session&) {
+            return statement{
+                "v1_report", {r.kind, r.id, std::int64_t{r.ttl.count()}, r.body}, statement::effect::writes};
+          });
+        }) {
+    driver_.start({&consumer_, &urgent_, &publisher_, &requests_, &urgent_, &results_, &urgent_, &progress_, &urgent_});
   }
   ~postgresql_transport() override { driver_.close(driver_.now()); }
 
@@ -167,23 +174,29 @@ class postgresql_transport final : public database_transport, parts::transaction
     driver_.events().post([then = std::move(then), name, why] { then(why ? std::string() : name, why); });
   }
   void fetch(std::vector<std::string> message_ids, reply<std::vector<result_chunk>> then) override {
-    requests_.ask<std::vector<result_chunk>>(
-        "fetch results", std::move(then),
-        [ids = std::move(message_ids)](session& db) { return fetch_results(db, ids); });
+    requests_.share<std::vector<result_chunk>>(
+        "fetch results", std::move(then), [ids = array(message_ids)](session&) { return statement{"v1_fetch", {ids}}; },
+        [](session&, const rows* stored) {
+          std::vector<result_chunk> found;
+          for (const row& each : *stored) found.push_back(read_result(each));
+          return found;
+        });
   }
   void keep_results(std::vector<result_chunk> chunks, done then) override {
     results_.keep(std::move(chunks), std::move(then));
   }
   void exchange(exchanged_value what, reply<std::string> then) override {
-    requests_.ask<std::string>("change the key " + what.key, std::move(then), [what](session& db) {
-      return db.call("v1_exchange", {what.key, what.expected, what.value, std::int64_t{what.ttl.count()}})
-          .first()
-          .text(0);
-    });
+    const auto first = [what](session&) {
+      return statement{"v1_exchange",
+                       {what.key, what.expected, what.value, std::int64_t{what.ttl.count()}},
+                       what.expected == what.value ? statement::effect::reads : statement::effect::durable};
+    };
+    requests_.share<std::string>("change the key " + what.key, std::move(then), first,
+                                 [](session&, const rows* found) { return found->first().text(0); });
   }
 
   void hand_over(handed_jobs jobs, reply<std::vector<std::string>> then) override {
-    postgresql::hand_over(hand_overs_, std::move(jobs), std::move(then));
+    postgresql::hand_over(urgent_, std::move(jobs), std::move(then));
   }
   void change_gates(gate_changes changes, reply<gate_answer> then) override {
     postgresql::change_gates(requests_, std::move(changes), std::move(then));
@@ -196,7 +209,8 @@ class postgresql_transport final : public database_transport, parts::transaction
   }
 
   void publish_report(report r, done then) override {
-    requests_.tell("make a report known", std::move(then), [this, r = std::move(r)](session& db) {
+    if (r.kind == kReportProgress) return outbox_.add(std::move(r), std::move(then));
+    urgent_.tell("make a report known", std::move(then), [this, r = std::move(r)](session& db) {
       const bool is_of_worker = r.kind == kReportWorker;
       const std::uint64_t rests_in = consumer_.known(db).rests_in;
       if (is_of_worker && rests_in != 0 && r.id == reported_.id && r.body == reported_.body &&
@@ -210,9 +224,12 @@ class postgresql_transport final : public database_transport, parts::transaction
     });
   }
   void known(const std::string& kind, const std::string& id, reply<std::vector<report>> then) override {
-    requests_.ask<std::vector<report>>("read reports", std::move(then), [kind, id](session& db) {
+    const auto first = [kind, id](session&) { return statement{"v1_reports", {kind, id}}; };
+    if (kind == kReportProgress) outbox_.flush();
+    requests& queue = kind == kReportProgress ? progress_ : requests_;
+    queue.share<std::vector<report>>("read reports", std::move(then), first, [kind](session&, const rows* stored) {
       std::vector<report> found;
-      for (const row& each : db.call("v1_reports", {kind, id})) {
+      for (const row& each : *stored) {
         found.push_back({kind, each.text(0), each.text(2), {}, each.number(1)});
       }
       return found;
@@ -248,7 +265,10 @@ class postgresql_transport final : public database_transport, parts::transaction
   void lead(const std::string& role, reply<bool> then) override { requests_.lead(role, std::move(then)); }
   void stop_leading(const std::string& role, done then) override { requests_.stop_leading(role, std::move(then)); }
 
-  void close(loop::clock::time_point deadline) override { driver_.close(deadline); }
+  void close(loop::clock::time_point deadline) override {
+    outbox_.flush();
+    driver_.close(deadline);
+  }
 
  private:
   // The next three are used on the driver's thread.
@@ -258,11 +278,14 @@ class postgresql_transport final : public database_transport, parts::transaction
   // Facts are never older than counts that were read before them: a burst ends by both.
   std::atomic<bool> must_read_facts_{false};
   driver driver_;
+  requests requests_;
+  // Gets every other turn. A kill repeats the jobs that wait for a hand-over, and a worker without a report seems gone.
+  requests urgent_;
+  requests progress_;
   postgresql::results results_;
   consumer consumer_;
   publisher publisher_;
-  requests requests_;
-  requests hand_overs_;
+  progress_outbox outbox_;
   queue_counter counter_;
   std::atomic<subscription_id> last_subscription_{0};
 };

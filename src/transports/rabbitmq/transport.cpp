@@ -22,6 +22,7 @@
 #include <utility>
 
 #include "message/queue_names.hpp"
+#include "transports/progress_outbox.hpp"
 #include "transports/rabbitmq/amqp/link.hpp"
 #include "transports/rabbitmq/amqp/url.hpp"
 #include "transports/rabbitmq/consuming/consumer.hpp"
@@ -303,6 +304,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
   }
 
   void publish_report(report r, done then) override {
+    if (r.kind == kReportProgress) return progress_.add(std::move(r), std::move(then));
     ask("make a report known", std::move(then),
         [this, r = std::move(r)](const auto& answer) { reports_.publish(r, answer); });
   }
@@ -336,6 +338,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
   }
 
   void close(loop::clock::time_point deadline) override {
+    progress_.flush();
     const std::lock_guard lock(close_mutex_);
     if (ended_) return;
     ended_ = true;
@@ -534,6 +537,11 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
   std::mutex close_mutex_;  // one `close` at a time; guards ended_
   bool ended_ = false;
   std::promise<void> closed_;
+
+  progress_outbox progress_{loop_, [this](report r, done then) {
+                              ask("report progress", std::move(then),
+                                  [this, r = std::move(r)](const auto& answer) { reports_.publish(r, answer); });
+                            }};
 };
 
 }  // namespace

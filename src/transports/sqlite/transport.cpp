@@ -8,6 +8,7 @@
 
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
+#include "transports/progress_outbox.hpp"
 #include "transports/sqlite/file/fork.hpp"
 #include "transports/sqlite/writer/calls.hpp"
 #include "transports/sqlite/writer/writer.hpp"
@@ -184,14 +185,11 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
   }
 
   void publish_report(report r, done then) override {
-    auto run = [r = std::move(r)](store& db, const seat&, unix_ms now) {
-      db.set_report(r, now);
-      db.trim_control(now);
-    };
-    pass("make a report known", change_op{{std::move(run), then}, /*may_be_lost=*/true});
+    r.kind == kReportProgress ? progress_.add(std::move(r), std::move(then)) : store_report(std::move(r), then);
   }
 
   void known(const std::string& kind, const std::string& id, reply<std::vector<report>> then) override {
+    if (kind == kReportProgress) progress_.flush();
     look("read reports", then, [kind, id](store& db, const seat&, unix_ms now) { return db.reports(kind, id, now); });
   }
 
@@ -248,9 +246,20 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
     pass("stop leading in \"" + role + "\"", giving_up(role, then));
   }
 
-  void close(loop::clock::time_point deadline) override { writer_.close(deadline); }
+  void close(loop::clock::time_point deadline) override {
+    progress_.flush();
+    writer_.close(deadline);
+  }
 
  private:
+  void store_report(report r, const done& then) {
+    auto run = [r = std::move(r)](store& db, const seat&, unix_ms now) {
+      db.set_report(r, now);
+      db.trim_control(now);
+    };
+    pass("make a report known", change_op{{std::move(run), then}, /*may_be_lost=*/true});
+  }
+
   /// Passes an operation to the writer, or answers it if that is closed.
   void pass(std::string_view doing, operation op) {
     if (writer_.hand_in(op)) return;
@@ -283,6 +292,7 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
   const transport_limits limits_;
   std::atomic<subscription_id> last_subscription_{0};
   writer writer_;
+  progress_outbox progress_{loop_, [this](report r, const done& then) { store_report(std::move(r), then); }};
 };
 
 }  // namespace

@@ -13,7 +13,7 @@ from support.postgresql_site import QUEUE, Site, make_limited_app
 from support.processes import PATIENCE, until
 from support.processes import leveret as command
 
-CLAIM = ("v1_news", "v1_round", "v1_bodies")
+CLAIM = ("v1_news", "v1_full_round")
 BUSY_TABLES = ("body", "ready", "leased")
 DAY = 86_400_000
 
@@ -57,8 +57,8 @@ def statements(site):
     """Return the calls and the pages of each function that programs have called so far."""
     rows = site.sql(
         "SELECT substring(query FROM 'v1_[a-z_]+'), sum(calls), sum(shared_blks_hit + shared_blks_read)"
-        " FROM public.pg_stat_statements WHERE starts_with(query, %s) GROUP BY 1",
-        f'SELECT * FROM "{site.schema}".v1_',
+        " FROM public.pg_stat_statements WHERE strpos(query, %s) > 0 GROUP BY 1",
+        f' FROM "{site.schema}".v1_',
     )
     return {name: (int(calls), int(pages)) for name, calls, pages in rows}
 
@@ -78,8 +78,8 @@ def during(site, least):
 
 def pages_of_a_claim(site, when):
     """Return the pages that a busy worker reads to look, to settle and take one message, and to read its body."""
-    during(site, {"v1_news": 2, "v1_round": 10})  # it sees each new row once
-    since = during(site, {"v1_news": 2, "v1_round": 30, "v1_bodies": 30})
+    during(site, {"v1_news": 2, "v1_full_round": 10})  # it sees each new row once
+    since = during(site, {"v1_news": 2, "v1_full_round": 30})
     pages = {name: round(since[name][1] / since[name][0]) for name in CLAIM}
     print(f"pages of a claim {when}: {sum(pages.values())} {pages}")
     return sum(pages.values())
@@ -129,10 +129,11 @@ def park(site, count):
 def pages_of_a_turn(site, when):
     """Return the pages that a worker reads to return a permit and start the next job. Then one job keeps the permit."""
     site.gate.touch()
-    during(site, {"v1_round": 10})
-    since = during(site, {"v1_news": 2, "v1_round": 60, "v1_bodies": 30})
+    during(site, {"v1_full_round": 10})
+    before = len(site.runs())
+    since = during(site, {"v1_news": 2, "v1_full_round": 60})
     site.gate.unlink()
-    pages = round(sum(since[name][1] for name in CLAIM) / since["v1_bodies"][0])
+    pages = round(sum(since[name][1] for name in CLAIM) / (len(site.runs()) - before))
     print(f"pages of a turn {when}: {pages}")
     return pages
 
@@ -151,7 +152,7 @@ def test_parked_jobs_cost_nothing_while_they_wait_and_letting_one_out_costs_the_
     print(f"parking {many:,} jobs took {time.monotonic() - began:.1f} s")
     during(site, {"v1_news": 2})  # it sees each new row once
     idle = during(site, {"v1_news": 3})
-    assert idle["v1_round"][0] == 0
+    assert idle["v1_full_round"][0] == 0
     assert idle["v1_news"][1] / idle["v1_news"][0] < 50
     assert pages_of_a_turn(site, f"with {many:,} parked jobs") <= 2 * few
 

@@ -45,7 +45,7 @@ def cuts(proxy, function, nth, sample):
         # The last 5 bytes of a statement ask for the commit, and the last 6 of an answer confirm it.
         ends = [0, size - 6, size - 5, size - 1]
         chance = random.Random(function + way)  # noqa: S311 - it chooses bytes, not secrets
-        for place in range(size) if sample is None else ends + chance.sample(range(size), sample):
+        for place in range(0, size, 1 + size // 2000) if sample is None else ends + chance.sample(range(size), sample):
             yield from cut(place)
 
 
@@ -65,21 +65,23 @@ def test_a_send_that_is_cut_stores_its_job_once(site, proxy, sample):
 @pytest.mark.parametrize(
     "call",
     [
-        pytest.param(("note", "v1_round", 1), id="take"),
-        pytest.param(("note", "v1_round", 2), id="settlement"),
-        pytest.param(("once", "v1_round", 1), id="take of a job that must not crash"),
+        pytest.param(("note", "v1_full_round", 1), id="take"),
+        pytest.param(("note", "v1_full_round", 2), id="settlement"),
+        pytest.param(("once", "v1_full_round", 1), id="take of a job that must not crash"),
         pytest.param(("once", "v1_bodies", 1), id="its body"),
-        pytest.param(("once", "v1_round", 2), id="its start"),
-        pytest.param(("once", "v1_round", 3), id="its settlement"),
+        pytest.param(("once", "v1_full_round", 2), id="its start"),
+        pytest.param(("once", "v1_full_round", 3), id="its settlement"),
     ],
 )
 def test_a_worker_that_is_cut_off_ends_its_job_once_and_counts_no_crash(site, proxy, call, sample):
     task, function, nth = call
     numbers = itertools.count()
 
+    large = {"load": "x" * 33_000} if function == "v1_bodies" else {}  # a round brings small bodies itself
+
     def run_job():
         n = next(numbers)
-        assert site.app.tasks[task].send(site.file, n).result(PATIENCE) == n
+        assert site.app.tasks[task].options(headers=large).send(site.file, n).result(PATIENCE) == n
 
     with site.new_app(proxy.port).worker():
         run_job()

@@ -159,9 +159,10 @@ def test_the_heartbeat_of_an_idle_worker_renews_its_report(site):
     assert site.count("workers") == 0
 
 
-def test_a_worker_that_may_not_upgrade_an_older_schema_runs_jobs(site):
+@pytest.mark.parametrize("newer", ["v1_full_round", "v1_full_round, v1_news, v1_pass_on, v1_keep_report"])
+def test_a_worker_that_may_not_upgrade_an_older_schema_runs_jobs(site, newer):
     url = f"{site.server.add_role(site.schema, 'canary-8')}?schema={site.schema}"
-    site.sql(f"SELECT allow('{site.schema}', 'worker'); DROP FUNCTION v1_news, v1_pass_on, v1_keep_report")
+    site.sql(f"SELECT allow('{site.schema}', 'worker'); DROP FUNCTION {newer}")
     with make_app(url) as app, app.worker():
         assert site.app.tasks["note"].options(delay=0.1).send(site.file, 7).result(PATIENCE) == 7
 

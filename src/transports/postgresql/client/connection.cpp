@@ -5,6 +5,7 @@
 #include <pthread.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <future>
 #include <mutex>
 #include <optional>
@@ -98,16 +99,16 @@ rows connection::query(const std::string& sql, const std::vector<argument>& argu
   std::vector<std::string_view> values;
   values.reserve(arguments.size());
   for (const argument& each : arguments) values.push_back(each.bytes());
-  return send(sql, values, 1);
+  return answer(send(sql, values, 1));
 }
 
 rows connection::query_text(const std::string& sql, const std::vector<std::string>& arguments) {
-  return send(sql, {arguments.begin(), arguments.end()}, 0);
+  return answer(send(sql, {arguments.begin(), arguments.end()}, 0));
 }
 
 rows connection::script(const std::string& sql) { return answer(pq().send_query(conn_, sql.c_str())); }
 
-rows connection::send(const std::string& sql, const std::vector<std::string_view>& values, int format) {
+int connection::send(const std::string& sql, const std::vector<std::string_view>& values, int format) {
   std::vector<const char*> starts;
   std::vector<int> lengths;
   for (const std::string_view value : values) {
@@ -116,44 +117,76 @@ rows connection::send(const std::string& sql, const std::vector<std::string_view
     lengths.push_back(static_cast<int>(value.size()));
   }
   const std::vector<int> formats(values.size(), format);
-  return answer(pq().send_query_params(conn_, sql.c_str(), static_cast<int>(values.size()), nullptr, starts.data(),
-                                       lengths.data(), formats.data(), format));
+  return pq().send_query_params(conn_, sql.c_str(), static_cast<int>(values.size()), nullptr, starts.data(),
+                                lengths.data(), formats.data(), format);
 }
 
-// Reads to the end, because the commit comes after the rows and may still fail.
+std::vector<sql_outcome> connection::pipeline(const std::vector<piped>& all) {
+  if (pq().enter_pipeline(conn_) == 0) lose();
+  for (const piped& each : all) {
+    if (send(each.sql, each.values, 1) == 0) lose();
+  }
+  if (pq().sync_pipeline(conn_) == 0) lose();
+  flush();
+  std::vector<sql_outcome> outcomes(all.size());
+  for (sql_outcome& each : outcomes) each = read_outcome();
+  for (sql_outcome commit = read_outcome(); commit.refused; commit = read_outcome()) outcomes.back() = commit;
+  if (pq().exit_pipeline(conn_) == 0) lose();
+  return outcomes;
+}
+
 rows connection::answer(int was_sent) {
   if (was_sent == 0) lose();
+  flush();
+  sql_outcome last = read_outcome();
+  if (last.refused) throw sql_error(*last.refused);
+  return std::move(last.found).value_or(rows());
+}
+
+void connection::flush() {
   for (int unsent = pq().flush(conn_); unsent != 0; unsent = pq().flush(conn_)) {
     if (unsent < 0) lose();
     await(POLLIN | POLLOUT);
   }
-  rows last;
-  std::optional<sql_error> refused;
+}
+
+// Reads to the end, because the commit comes after the rows and may still fail.
+sql_outcome connection::read_outcome() {
+  sql_outcome last;
   while (true) {
     while (pq().is_busy(conn_) != 0) await(POLLIN);
     pg_result* const result = pq().get_result(conn_);
     if (result == nullptr) break;
-    last = rows(result);
-    if (const int status = pq().result_status(result); status == kCommandOk || status == kTuplesOk) continue;
+    rows owned(result);
+    const int status = pq().result_status(result);
+    if (status == kPipelineSync) break;
+    if (status == kPipelineAborted) continue;
+    if (status == kCommandOk || status == kTuplesOk) {
+      last.found = std::move(owned);
+      continue;
+    }
     const char* const state = pq().error_field(result, kFieldState);
     const char* const text = pq().error_field(result, kFieldMessage);
     if (state == nullptr || text == nullptr) lose();
     if (ends_connection(state, is_read_only_)) throw connection_lost(std::string(state) + ": " + text);
-    refused.emplace(state, text);
+    last.refused.emplace(state, text);
   }
   if (pq().status(conn_) != kConnectionOk) lose();
-  if (refused) throw sql_error(*refused);
   return last;
 }
 
-// Counts its waits and reads no clock, so that the time in which this process was stopped is not the server's silence.
+// Counts its waits, so that the time in which this process was stopped is not the server's silence.
 void connection::await(short events) {
   pollfd watched{socket_, events, 0};
+  auto awake = std::chrono::system_clock::now();
   for (auto waited = kAskEvery; ::poll(&watched, 1, static_cast<int>(kAskEvery.count())) <= 0; waited += kAskEvery) {
     if (!patience_.go_on()) throw connection_lost("it did not answer in time");
     // The rest of a large TLS record waits in OpenSSL, where poll does not see it.
     if (pq().consume_input(conn_) == 0) lose();
     if (events == POLLIN && pq().is_busy(conn_) == 0) return;
+    if (const auto before = std::exchange(awake, std::chrono::system_clock::now()); awake - before > kFrozenAfter) {
+      waited = std::max(waited, patience_.silence - kSilenceAfterFreeze);
+    }
     if (waited < patience_.silence) continue;
     throw connection_lost("it did not answer for " + std::to_string(waited.count() / 1000) + " s");
   }

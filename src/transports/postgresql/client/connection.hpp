@@ -4,6 +4,7 @@
 
 #include <chrono>
 #include <functional>
+#include <optional>
 #include <stdexcept>
 #include <string>
 #include <utility>
@@ -39,6 +40,24 @@ class sql_error : public std::runtime_error {
   std::string state_;
 };
 
+/// What became of one of several statements.
+struct sql_outcome {
+  std::optional<rows> found;
+  std::optional<sql_error> refused;
+  bool is_skipped = false;  ///< it did not run, because an earlier one was refused
+
+  /// Throws `refused`.
+  [[nodiscard]] const std::optional<rows>& get() const {
+    if (refused) throw sql_error(*refused);
+    return found;
+  }
+};
+
+/// A thread that has not run for so long was frozen, as on AWS Lambda. Its connection may be gone without a sign, so
+/// the server gets little time to answer.
+inline constexpr std::chrono::milliseconds kFrozenAfter{4000};
+inline constexpr std::chrono::milliseconds kSilenceAfterFreeze{1000};
+
 struct patience {
   std::chrono::milliseconds connect{10'000};  ///< for each host, unless the URL has connect_timeout
   std::chrono::milliseconds silence{15'000};  ///< how long the server may send nothing during a statement
@@ -61,6 +80,13 @@ class connection {
   /// Runs several statements in one transaction, and returns the text of the last one's rows.
   rows script(const std::string& sql);
 
+  struct piped {
+    std::string sql;
+    std::vector<std::string_view> values = {};  ///< binary
+  };
+  /// Runs statements in one round trip. An error skips the rest. Needs libpq 14. Throws connection_lost.
+  std::vector<sql_outcome> pipeline(const std::vector<piped>& all);
+
   /// Changes `patience::silence`, and returns what it was.
   std::chrono::milliseconds allow_silence(std::chrono::milliseconds most) {
     return std::exchange(patience_.silence, most);
@@ -73,8 +99,10 @@ class connection {
   [[nodiscard]] int server_version() const { return pq().server_version(conn_); }
 
  private:
-  rows send(const std::string& sql, const std::vector<std::string_view>& values, int format);
+  int send(const std::string& sql, const std::vector<std::string_view>& values, int format);
   rows answer(int was_sent);
+  void flush();
+  sql_outcome read_outcome();
   void await(short events);
   [[noreturn]] void lose() const;
 

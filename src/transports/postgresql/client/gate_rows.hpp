@@ -28,6 +28,7 @@ class gate_rows {
   [[nodiscard]] const array& entries() const noexcept { return entries_; }
   /// An array of v1_gate_changes with one element. It is empty if nothing was added.
   [[nodiscard]] array all() const;
+  [[nodiscard]] bool is_used() const noexcept { return is_used_; }
 
  private:
   bool is_used_ = false;

@@ -96,6 +96,10 @@ libpq load() {
   find(all.value, "PQgetvalue");
   find(all.length, "PQgetlength");
   find(all.is_null, "PQgetisnull");
+  if (::dlsym(library, "PQenterPipelineMode") == nullptr) return all;
+  find(all.enter_pipeline, "PQenterPipelineMode");
+  find(all.sync_pipeline, "PQpipelineSync");
+  find(all.exit_pipeline, "PQexitPipelineMode");
   return all;
 }
 

@@ -1,5 +1,6 @@
 /// The functions of PostgreSQL's client library. It is loaded at the first use, so users of other brokers need neither
-/// the library nor its headers. These functions and numbers are the same in all its versions since 9.
+/// the library nor its headers. These functions and numbers are the same in all its versions since 9,
+/// except those for pipelines.
 #pragma once
 
 namespace leveret::core::postgresql {
@@ -19,6 +20,8 @@ inline constexpr int kConnectionSslStartup = 7;
 inline constexpr int kConnectionOk = 0;
 inline constexpr int kCommandOk = 1;
 inline constexpr int kTuplesOk = 2;
+inline constexpr int kPipelineSync = 10;
+inline constexpr int kPipelineAborted = 11;
 inline constexpr int kVerboseErrors = 2;
 inline constexpr int kFieldState = 'C';
 inline constexpr int kFieldMessage = 'M';
@@ -57,6 +60,10 @@ struct libpq {
   char* (*value)(const pg_result*, int row, int column);
   int (*length)(const pg_result*, int row, int column);
   int (*is_null)(const pg_result*, int row, int column);
+  // Null before version 14.
+  int (*enter_pipeline)(pg_conn*);
+  int (*sync_pipeline)(pg_conn*);
+  int (*exit_pipeline)(pg_conn*);
 };
 
 /// Loads the library that LEVERET_LIBPQ names, or else the newest of the system's and those in psycopg's packages.

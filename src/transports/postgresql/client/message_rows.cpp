@@ -26,16 +26,16 @@ void add_result(array& to, std::int64_t ref, const result_chunk& r, const transp
   to.add_row(ref, r.id, r.reply, std::int64_t{r.first_line}, std::int64_t{r.last_line}, keep_ms, r.data);
 }
 
-message read_message(const row& from) {
+message read_message(const row& from, int shift) {
   message m;
-  m.queue = from.text(1);
-  m.id = from.text(2);
-  m.reply = from.text(3);
-  m.due = from.number(4);
-  m.jobs = static_cast<std::uint32_t>(from.number(5));
-  m.priority = static_cast<std::uint8_t>(from.number(6));
-  m.headers = decode_headers(from.view(7));
-  m.data = body(from.view(8));
+  m.queue = from.text(shift + 1);
+  m.id = from.text(shift + 2);
+  m.reply = from.text(shift + 3);
+  m.due = from.number(shift + 4);
+  m.jobs = static_cast<std::uint32_t>(from.number(shift + 5));
+  m.priority = static_cast<std::uint8_t>(from.number(shift + 6));
+  m.headers = decode_headers(from.view(shift + 7));
+  m.data = body(from.view(shift + 8));
   return m;
 }
 

@@ -19,8 +19,8 @@ namespace leveret::core::postgresql {
 void add_message(array& to, std::int64_t ref, const message& m, unix_ms now, const std::string& claim_prefix = {});
 void add_result(array& to, std::int64_t ref, const result_chunk& r, const transport_limits& lim);
 
-/// A row of v1_bodies, which has the message's number in its first column.
-[[nodiscard]] message read_message(const row& from);
+/// A row of v1_bodies, which has the message's number in its first column. Other rows have it `shift` columns later.
+[[nodiscard]] message read_message(const row& from, int shift = 0);
 /// A row of v1_fetch or v1_results.
 [[nodiscard]] result_chunk read_result(const row& from);
 [[nodiscard]] std::vector<result_chunk> fetch_results(session& db, const std::vector<std::string>& message_ids);

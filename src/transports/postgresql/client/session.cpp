@@ -96,13 +96,18 @@ void session::expect_bytes(std::size_t bytes) {
   call_newer("v1_stay_alive", {owner_, static_cast<std::int64_t>(bytes / kSlowestBytesPerMs)});
 }
 
-rows session::call_once(const char* function, const std::vector<argument>& arguments) {
+std::string session::from_clause(const char* function, std::size_t arguments) const {
+  std::string sql = " FROM \"" + to_.schema + "\"." + function + "(";
+  for (std::size_t i = 1; i <= arguments; ++i) sql.append(i == 1 ? "$" : ", $").append(std::to_string(i));
+  return sql += ')';
+}
+
+rows session::call_once(const char* function, const std::vector<argument>& arguments, const std::string& condition) {
   std::size_t bytes = 0;
   for (const argument& each : arguments) bytes += each.bytes().size();
   expect_bytes(bytes);
-  std::string sql = "SELECT * FROM \"" + to_.schema + "\"." + function + "(";
-  for (std::size_t i = 1; i <= arguments.size(); ++i) sql.append(i == 1 ? "$" : ", $").append(std::to_string(i));
-  sql += ')';
+  const std::string from = from_clause(function, arguments.size());
+  const std::string sql = condition.empty() ? "SELECT *" + from : "SELECT" + from + " WHERE " + condition;
   if (!sets_isolation_ && sets_role_.empty()) return connection_.query(sql, arguments);
   try {
     // The functions need a new snapshot for each query.
@@ -126,7 +131,8 @@ rows session::call(const char* function, const std::vector<argument>& arguments)
   }
 }
 
-std::optional<rows> session::call_newer(const char* function, const std::vector<argument>& arguments) {
+std::optional<rows> session::call_newer(const char* function, const std::vector<argument>& arguments,
+                                        const std::string& condition) {
   unix_ms& ask_at = lacking_[function];
   if (steady_ms() < ask_at) return std::nullopt;
   if (ask_at != 0 && !may_set_up_ && connection_.query_text(kHasFunction, {to_.schema, function}).size() == 0) {
@@ -136,7 +142,7 @@ std::optional<rows> session::call_newer(const char* function, const std::vector<
   ask_at = 0;
   for (bool is_first = true;; is_first = false) {
     try {
-      return call_once(function, arguments);
+      return call_once(function, arguments, condition);
     } catch (const sql_error& e) {
       if (!e.is_missing() && !e.is_denied()) throw;
       if (!is_first || e.is_denied()) break;
@@ -150,20 +156,6 @@ std::optional<rows> session::call_newer(const char* function, const std::vector<
   }
   ask_at = steady_ms() + kAskAgainForFunction;
   return std::nullopt;
-}
-
-rows session::call_slowly(const char* function, const std::vector<argument>& arguments,
-                          std::chrono::milliseconds longer) {
-  const std::chrono::milliseconds usual = connection_.allow_silence({});
-  connection_.allow_silence(usual + longer);
-  try {
-    rows found = call(function, arguments);
-    connection_.allow_silence(usual);
-    return found;
-  } catch (const sql_error&) {
-    connection_.allow_silence(usual);
-    throw;
-  }
 }
 
 bool session::has_queue(const std::string& name) {

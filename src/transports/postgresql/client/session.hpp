@@ -15,6 +15,20 @@
 
 namespace leveret::core::postgresql {
 
+/// A call of a function of the schema.
+struct statement {
+  /// `durable`: the function makes its commit wait for the disk.
+  enum class effect : std::uint8_t { reads, writes, durable };
+
+  const char* function;
+  std::vector<argument> arguments;
+  effect does = effect::reads;
+  bool is_newer = false;                ///< see `session::call_newer`
+  std::chrono::milliseconds longer{0};  ///< the server may be silent for so much longer than usual
+
+  [[nodiscard]] std::size_t bytes() const;
+};
+
 class session {
  public:
   /// Throws connection_lost or `error`. `is_hurried`: waits only briefly for a place in a pool.
@@ -23,10 +37,14 @@ class session {
   /// Calls a function of the schema, in a transaction of its own. Throws sql_error or connection_lost, like all others.
   rows call(const char* function, const std::vector<argument>& arguments);
   /// As `call`, for a function that a schema of an earlier release lacks. Sets the schema up if the role may. Nullopt
-  /// if the function is still missing, or the role has no right to it.
-  std::optional<rows> call_newer(const char* function, const std::vector<argument>& arguments);
-  /// As `call`, but the server may be silent for `longer` than usual.
-  rows call_slowly(const char* function, const std::vector<argument>& arguments, std::chrono::milliseconds longer);
+  /// if the function is still missing, or the role has no right to it. With a `condition` in SQL, it returns the rows
+  /// that meet it, without columns.
+  std::optional<rows> call_newer(const char* function, const std::vector<argument>& arguments,
+                                 const std::string& condition = {});
+  /// Runs statements in order, each in a transaction of its own. They share a round trip, and the wait for the disk.
+  /// Those behind a refused one are skipped, so that waits for locks do not add up.
+  /// `are_repeated`: a lost connection may have committed some without that wait. Throws only connection_lost.
+  std::vector<sql_outcome> call_all(const std::vector<statement>& all, bool are_repeated = false);
   /// Call this before a statement whose answer has so many bytes. Nothing else can use the connection meanwhile, so a
   /// large statement first extends the heartbeat and the roles of the owner that `keep_alive` has named.
   void expect_bytes(std::size_t bytes);
@@ -59,7 +77,11 @@ class session {
   [[nodiscard]] unix_ms now() const;
 
  private:
-  rows call_once(const char* function, const std::vector<argument>& arguments);
+  [[nodiscard]] std::string from_clause(const char* function, std::size_t arguments) const;
+  rows call_once(const char* function, const std::vector<argument>& arguments, const std::string& condition = {});
+  // session_pipeline.cpp
+  sql_outcome call_alone(const statement& one);
+  void pipe_rest(const std::vector<const statement*>& all, bool defers_flush, std::vector<sql_outcome>& outcomes);
   void set_up();
   void greet(std::chrono::milliseconds usual_silence);
 

@@ -6,6 +6,7 @@
 #include <memory>
 #include <string>
 #include <string_view>
+#include <utility>
 #include <vector>
 
 #include "transports/postgresql/client/libpq.hpp"
@@ -46,6 +47,7 @@ class array {
   }
 
   [[nodiscard]] std::string_view binary() const noexcept { return data_; }
+  [[nodiscard]] std::string release() && { return std::move(data_); }
   /// An array of rows as SQL's text.
   [[nodiscard]] std::string literal() const;
 
@@ -77,6 +79,7 @@ class argument {
   argument(const char* bytes) : other_(bytes) {}
   argument(word name);
   argument(const array& values) : other_(values.binary()) {}
+  argument(array&& values) : own_(std::move(values).release()) {}
 
   [[nodiscard]] std::string_view bytes() const noexcept { return other_.empty() ? std::string_view(own_) : other_; }
 

@@ -146,8 +146,8 @@ void consumer::work(session& db) {
     // A worker joins even if all its queues are paused, because only owners remove the dead ones.
     while ((is_owner_ || !subs_.empty() || on_cancelled_) && joined_in_ != db.id()) join(db);
     if (consumers_changed_ && note_consumers_at_ <= driver_.now()) note_consumers(db);
-    if (next_look() <= driver_.now()) look(db);
-    if (joined_in_ == db.id() && next_round() <= driver_.now()) round(db);
+    const bool has_round = next_look() <= driver_.now() && look(db);
+    if (!has_round && joined_in_ == db.id() && next_round() <= driver_.now()) round(db);
     read_cancelled(db);
     if (joined_in_ == db.id()) deliver(db);
     while (const std::optional<wakeups::pass> p = wakeups_.take_pass(driver_.now())) {
@@ -261,7 +261,7 @@ time_point consumer::next_look() const {
   return std::min(next, looked_ + pause);
 }
 
-void consumer::look(session& db) {
+bool consumer::look(session& db) {
   const time_point now = driver_.now();
   const milliseconds lease_time = driver_.lim().lease;
   if (now >= forget_places_at_) {
@@ -276,12 +276,42 @@ void consumer::look(session& db) {
   }
   // A little early, so that the beat shares a look that is due anyway.
   const bool beats = is_owner_ && (now >= beat_at_ - kLookThroughPooler || looked_in_ != db.id());
-  const std::vector<argument> arguments{
-      driver_.id(), db.id(),           db.database(), db.server(), seen_, is_owner_ ? first_due_ : kNoPlace,
-      beats,        now >= judge_from_};
-  std::optional<rows> newer = db.call_newer("v1_news", arguments);
-  const bool is_newer = newer.has_value();
-  const rows news = newer ? std::move(*newer) : db.call("v1_look", arguments);
+  const planned_look plan{{"v1_news",
+                           {driver_.id(), db.id(), db.database(), db.server(), seen_, is_owner_ ? first_due_ : kNoPlace,
+                            beats, now >= judge_from_},
+                           statement::effect::writes,
+                           true},
+                          now,
+                          beats};
+  const bool is_current = may_rest_ && joined_in_ == db.id() && looked_in_ == db.id() && !seen_.empty();
+  const auto is_woken = [](const auto& each) { return each.second.is_woken && each.second.has_room(); };
+  bool wants_round = next_round() <= now || std::any_of(subs_.begin(), subs_.end(), is_woken);
+  // Hosted poolers bill traffic, and the names of the columns are most of an answer. So it asks whether there is news.
+  if (is_current && !is_direct_ && was_quiet_ && !wants_round && !beats && !must_look_) {
+    const std::optional<rows> any =
+        db.call_newer("v1_news", plan.news.arguments,
+                      "its_queue IS NOT NULL OR again OR (coalesce(place, " + std::to_string(kNoPlace) +
+                          "), last_cancelled, last_fact) <> (" + std::to_string(first_due_) + ", " +
+                          std::to_string(last_cancelled_) + ", " + std::to_string(last_fact_) + ")");
+    if (any && any->size() == 0 && now < due_at_) {
+      looked_ = now;
+      for (auto& [id, s] : subs_) s.may_take = true;
+      return false;
+    }
+    wants_round = true;
+  }
+  if (is_current && wants_round && has_full_round_ && (is_direct_ || now - looked_ <= kFactsAreRead)) {
+    round(db, &plan);
+    return true;
+  }
+  const std::optional<rows> newer = db.call_newer("v1_news", plan.news.arguments);
+  on_look(db, plan, newer ? *newer : db.call("v1_look", plan.news.arguments), newer.has_value());
+  return false;
+}
+
+void consumer::on_look(session& db, const planned_look& plan, const rows& news, bool is_newer) {
+  const time_point now = plan.at;
+  was_quiet_ = news.size() == 1;
   // A queue may have been paused long ago. The worker must read that before it gets messages.
   if (!is_direct_ && is_newer && last_fact_ != 0 && last_fact_ != news.last().number(7) &&
       now - looked_ > kFactsAreRead) {
@@ -302,7 +332,7 @@ void consumer::look(session& db) {
   }
   const row& rest = news.last();
   last_fact_ = is_newer ? rest.number(7) : 0;
-  if (beats) {
+  if (plan.beats) {
     milliseconds pause = kShortestBeat;
     may_rest_ = is_newer && rest.flag(8);
     if (may_rest_) {
@@ -312,7 +342,7 @@ void consumer::look(session& db) {
       if (rest.flag(11)) pause = kShortestBeat;
       cleaner_.on_cleaned(milliseconds(rest.number(3) - rest.number(12)));
     }
-    beat_at_ = now + std::min(std::clamp(pause, kShortestBeat, kLongestBeat), lease_time / 4);
+    beat_at_ = now + std::min(std::clamp(pause, kShortestBeat, kLongestBeat), driver_.lim().lease / 4);
   }
   first_due_ = rest.is_null(1) ? kNoPlace : rest.number(1);
   const milliseconds until_due(std::min(first_due_, rest.number(3) + kForgetPlacesEvery.count()) - rest.number(3));
@@ -347,9 +377,11 @@ void consumer::deliver(session& db) {
   array messages(array::of::numbers);
   std::size_t count = 0;
   std::int64_t bytes = 0;
+  bool must_read = false;
   for (; count < unread_.size() && bytes < kBodyBytes; ++count) {
     const auto l = held_.find(unread_[count]);
-    if (l == held_.end()) continue;
+    if (l == held_.end() || l->second.unread) continue;
+    must_read = true;
     messages.add(l->second.msg);
     bytes += l->second.bytes;
   }
@@ -357,13 +389,15 @@ void consumer::deliver(session& db) {
   db.keep_alive(driver_.id());
   db.expect_bytes(static_cast<std::size_t>(bytes));
   std::unordered_map<std::int64_t, message> bodies;
-  for (const row& each : db.call("v1_bodies", {messages})) bodies.emplace(each.number(0), read_message(each));
+  for (const row& each : must_read ? db.call("v1_bodies", {messages}) : rows())
+    bodies.emplace(each.number(0), read_message(each));
   std::vector<std::pair<std::shared_ptr<subscriber>, delivery>> all;
   for (; count > 0; --count, unread_.pop_front()) {
     const auto found = held_.find(unread_.front());
     if (found == held_.end()) continue;
     lease& l = found->second;
     const subscription& s = subs_.at(l.sub);
+    if (auto brought = std::exchange(l.unread, std::nullopt)) bodies.emplace(l.msg, std::move(*brought));
     const auto body = bodies.find(l.msg);
     if (body == bodies.end() || !s.is_active) {  // without a body, this consumer was taken for dead in the meantime
       endings_.emplace_back().what.token = found->first;

@@ -1,8 +1,9 @@
 /// Subscriptions, their leases, and cancellations. consuming.sql and owners.sql have the server's side.
 ///
 /// The consumer *looks* for news: after a notification, and otherwise with its heartbeat. A *round* stores all
-/// settlements that wait, and takes messages for the room that they free, in one commit. After a lost connection, the
-/// consumer *joins* again. This tells it which leases it still has, and so whether its last round was committed.
+/// settlements that wait, and takes messages for the room that they free, in one commit. If both are due, they share a
+/// round trip. After a lost connection, the consumer *joins* again. This tells it which leases it still has, and so
+/// whether its last round was committed.
 #pragma once
 
 #include <chrono>
@@ -12,6 +13,7 @@
 #include <list>
 #include <map>
 #include <memory>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -37,7 +39,7 @@ class consumer final : public activity {
   void subscribe(subscription_id id, const std::string& queue, window w, subscriber events);
   void resize(subscription_id id, window w);
   void unsubscribe(subscription_id id, const transport::done& then);
-  void settle(std::vector<settlement> settlements, settled then);
+  void settle(std::vector<settlement> settlements, settled then, bool is_release = false);
   void release(const std::vector<delivery_token>& tokens, transport::done then);
   void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, const transport::done& then);
 
@@ -79,6 +81,12 @@ class consumer final : public activity {
     std::int64_t steps = 0;
     bool is_delivered = false;
     bool is_batch = false;
+    std::optional<message> unread = {};  // if the round has brought its body
+  };
+  struct planned_look {
+    statement news;
+    time_point at;
+    bool beats = false;
   };
   /// A call of `settle` or `release`.
   struct call {
@@ -108,17 +116,19 @@ class consumer final : public activity {
   void end_subscription(subscription_id id, const maybe_failure& why);
   void note_consumers(session& db);
   void hear(const std::string& text);
-  void look(session& db);
+  /// Returns whether it has made a round too.
+  bool look(session& db);
+  void on_look(session& db, const planned_look& plan, const rows& news, bool is_newer);
   [[nodiscard]] time_point next_look() const;
   void read_cancelled(session& db);
   void deliver(session& db);
 
   // consumer_round.cpp
-  void add_endings(std::vector<settlement> settlements, bool is_release, settled then);
   [[nodiscard]] time_point next_round() const;
-  void round(session& db);
+  void round(session& db, const planned_look* with_look = nullptr);
   [[nodiscard]] std::vector<ending_at> choose_endings(session& db);
-  [[nodiscard]] std::vector<subscription_id> choose_takes(const std::vector<ending_at>& chosen, array& takes);
+  [[nodiscard]] std::vector<subscription_id> choose_takes(const std::vector<ending_at>& chosen, bool with_news,
+                                                          array& takes);
   void on_round(const rows& answer, const std::vector<ending_at>& chosen, const std::vector<subscription_id>& takers);
   void on_stored(ending_at e);
   void answer(ending_at e, settle_outcome outcome);
@@ -152,6 +162,8 @@ class consumer final : public activity {
   std::int64_t last_fact_ = 0;
   bool may_rest_ = false;
   bool keeps_time_ = true;
+  bool was_quiet_ = false;       // the last look found no messages in any queue
+  bool has_full_round_ = false;  // the schema had v1_full_round in the last round
   time_point emptied_;           // when it took the last message of a queue
   std::int64_t last_taken_ = 0;  // how many it took from that queue then
   time_point due_at_ = kNever;

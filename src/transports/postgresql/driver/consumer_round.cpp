@@ -19,6 +19,8 @@ namespace {
 constexpr std::size_t kRoundBytes = 2u << 20;
 /// The messages that a round takes from one queue.
 constexpr std::int64_t kTakeAtOnce = 1024;
+/// With a look, a round also tries so many queues that were empty. Others wait for the next round.
+constexpr std::size_t kTriedQueues = 16;
 constexpr std::chrono::milliseconds kRetryEnding{50};
 
 /// Declares the queues of dead jobs, notices and parked jobs. Returns what is wrong with the settlement, if anything.
@@ -29,6 +31,10 @@ std::string check_queues(const settlement& s, session& db, const address& at) {
   }
   declare_queues(s, db);
   return cannot_count_costs(s.gates.get(), db, at);
+}
+
+bool changes_gates(const settlement& s) {
+  return s.gates != nullptr || (!s.results.empty() && is_group_reply(s.results.front().reply));
 }
 
 /// The arguments of v1_round that say what is settled.
@@ -55,25 +61,24 @@ struct settling : settlement_rows {
 
 }  // namespace
 
-void consumer::settle(std::vector<settlement> settlements, settled then) {
-  add_endings(std::move(settlements), false, std::move(then));
-}
-
 void consumer::release(const std::vector<delivery_token>& tokens, transport::done then) {
   std::vector<settlement> each(tokens.size());
   for (std::size_t i = 0; i < tokens.size(); ++i) each[i].token = tokens[i];
   // A release is repeated until it works, so it fails only if the transport closes.
-  add_endings(std::move(each), true, [then = std::move(then)](const std::vector<settle_outcome>& outcomes) {
+  auto answered = [then = std::move(then)](const std::vector<settle_outcome>& outcomes) {
     const auto failed = std::find_if(outcomes.begin(), outcomes.end(),
                                      [](const settle_outcome& o) { return o.status == settle_status::failed; });
     then(failed == outcomes.end() ? maybe_failure() : failure{errc::closed, failed->why});
-  });
+  };
+  settle(std::move(each), std::move(answered), true);
 }
 
-void consumer::add_endings(std::vector<settlement> settlements, bool is_release, settled then) {
+void consumer::settle(std::vector<settlement> settlements, settled then, bool is_release) {
   const std::size_t count = settlements.size();
   const auto c = std::make_shared<call>(call{std::vector<settle_outcome>(count), count, std::move(then)});
   const auto run = [this, c, is_release, all = std::make_shared<std::vector<settlement>>(std::move(settlements))] {
+    // With a look, the round also takes the jobs that it lets out of gates.
+    must_look_ = must_look_ || (has_full_round_ && std::any_of(all->begin(), all->end(), changes_gates));
     for (std::size_t i = 0; i < all->size(); ++i) endings_.push_back({std::move((*all)[i]), is_release, c, i});
   };
   if (count > 0 && command(run)) return;
@@ -143,7 +148,8 @@ std::vector<consumer::ending_at> consumer::choose_endings(session& db) {
   return chosen;
 }
 
-std::vector<subscription_id> consumer::choose_takes(const std::vector<ending_at>& chosen, array& takes) {
+std::vector<subscription_id> consumer::choose_takes(const std::vector<ending_at>& chosen, bool with_news,
+                                                    array& takes) {
   if (driver_.is_closing() || driver_.now() < take_from_) return {};
   struct load {
     std::int64_t messages = 0;
@@ -171,7 +177,8 @@ std::vector<subscription_id> consumer::choose_takes(const std::vector<ending_at>
   const time_point now = driver_.now();
   for (const auto& [queue, id] : subs_by_queue_) {  // by name, so the ordered queues of a family follow each other
     const subscription& s = subs_.at(id);
-    if (!s.may_take || s.place == kNoPlace) continue;
+    const bool is_tried = with_news && s.family.empty() && (s.is_woken || takers.size() < kTriedQueues);
+    if (!is_tried && (!s.may_take || s.place == kNoPlace)) continue;
     const load has = load_of(id, s);
     const std::int64_t messages = std::min(s.w.messages - has.messages, kTakeAtOnce);
     const std::int64_t bytes = static_cast<std::int64_t>(std::min<std::uint64_t>(s.w.bytes, INT64_MAX)) - has.bytes;
@@ -188,11 +195,11 @@ std::vector<subscription_id> consumer::choose_takes(const std::vector<ending_at>
   return takers;
 }
 
-void consumer::round(session& db) {
+void consumer::round(session& db, const planned_look* with_look) {
   const std::vector<ending_at> chosen = choose_endings(db);
   array takes;
-  const std::vector<subscription_id> takers = choose_takes(chosen, takes);
-  if (chosen.empty() && takers.empty()) return;
+  const std::vector<subscription_id> takers = choose_takes(chosen, with_look != nullptr, takes);
+  if (chosen.empty() && takers.empty() && with_look == nullptr) return;
   settling all;
   const unix_ms now = driver_.events().wall();
   std::int64_t ref = 0;
@@ -203,12 +210,29 @@ void consumer::round(session& db) {
     ++ref;
   }
   all.add_notices(now);
-  rows found;
+  std::vector<statement> sent;
+  if (with_look != nullptr) sent.push_back(with_look->news);
+  const array gates = all.gates.all();
+  sent.push_back({"v1_full_round",
+                  {driver_.id(), db.id(), all.ended, all.stepped, all.released, all.parts, all.messages, all.results,
+                   all.dead, all.keys, takes, gates, with_look != nullptr ? seen_.c_str() : ""},
+                  statement::effect::durable,
+                  true});
+  std::optional<rows> found;
   try {
     if (all.returns_in_place) db.call_newer("v1_returns_in_place", {});  // updates the functions of an older release
     faults::hit(faults::point::before_commit);
-    found = db.call("v1_round", {driver_.id(), db.id(), all.ended, all.stepped, all.released, all.parts, all.messages,
-                                 all.results, all.dead, all.keys, takes, all.gates.all()});
+    const std::vector<sql_outcome> outcomes = db.call_all(sent);
+    if (const sql_outcome& news = outcomes.front(); with_look != nullptr && news.found && !news.refused) {
+      on_look(db, *with_look, *news.found, true);
+    } else if (with_look != nullptr) {
+      looked_in_ = 0;  // so it looks again, alone
+    }
+    found = outcomes.back().get();
+    has_full_round_ = found.has_value();
+    sent.back().arguments.pop_back();
+    // After a look, the places of the takes are out of date.
+    if (!found && with_look == nullptr) found = db.call("v1_round", sent.back().arguments);
     faults::hit(faults::point::after_commit);
   } catch (const sql_error& e) {
     for (const ending_at& each : chosen) {
@@ -221,7 +245,7 @@ void consumer::round(session& db) {
     throw;
   }
   for (const ending_at& e : chosen) e->is_sent = false;
-  on_round(found, chosen, takers);
+  if (found) on_round(*found, chosen, takers);
 }
 
 void consumer::on_round(const rows& answer, const std::vector<ending_at>& chosen,
@@ -247,6 +271,7 @@ void consumer::on_round(const rows& answer, const std::vector<ending_at>& chosen
     subscription& s = subs_.at(id);
     if (each.view(0) == "lease") {
       held_.emplace(++last_token_, lease{id, each.number(2), each.number(3), each.number(4), each.number(5)});
+      if (has_full_round_ && !each.is_null(6)) held_.at(last_token_).unread = read_message(each, 5);
       unread_.push_back(last_token_);
       ++s.messages;
       s.bytes += each.number(4);

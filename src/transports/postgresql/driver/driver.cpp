@@ -128,6 +128,8 @@ void driver::take_inbox() {
     const std::lock_guard lock(mutex_);
     notes.swap(inbox_);
   }
+  const auto before = std::exchange(awake_, std::chrono::system_clock::now());
+  was_frozen_ = session_ && (was_frozen_ || awake_ - before > kFrozenAfter);
   for (const auto& note : notes) note();
   for (activity* const each : activities_) each->expire();
 }
@@ -221,7 +223,18 @@ void driver::on_lost(const std::string& why, bool is_refused) {
   ++failures_;
 }
 
+void driver::check_after_freeze() {
+  if (!std::exchange(was_frozen_, false) || !session_) return;
+  const std::chrono::milliseconds usual = session_->raw().allow_silence(kSilenceAfterFreeze);
+  try {
+    session_->raw().script("SELECT");
+  } catch (const sql_error&) {  // NOLINT(bugprone-empty-catch): that is an answer too
+  }
+  session_->raw().allow_silence(usual);
+}
+
 void driver::sleep(time_point until) {
+  if (session_) until = std::min(until, now() + kFrozenAfter / 2);
   const std::chrono::nanoseconds time = std::max<std::chrono::nanoseconds>(until - now(), {});
   const timespec timeout{time / std::chrono::seconds(1), (time % std::chrono::seconds(1)).count()};
   pollfd watched[] = {{wakeup_, POLLIN, 0}, {session_ ? session_->raw().socket() : -1, POLLIN, 0}};
@@ -239,6 +252,7 @@ void driver::run() {
     time_point next = kNever;
     bool has_work = false;
     try {
+      check_after_freeze();
       for (activity* const each : activities_) {
         time_point due = each->prepare();
         if (session_ && due <= now()) {

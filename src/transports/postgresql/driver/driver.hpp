@@ -94,6 +94,7 @@ class driver {
   void connect_first(store_need need);
   void try_to_connect();
   void on_lost(const std::string& why, bool is_refused = false);
+  void check_after_freeze();
   void sleep(time_point until);
   void read_notifications(bool is_readable);
   void wake() const;
@@ -110,6 +111,9 @@ class driver {
   std::uint32_t refusals_ = 0;  // of the password, since the last session
   time_point connect_at_;
   time_point last_work_;
+  // By the wall clock, because the steady one stands still while a machine is suspended.
+  std::chrono::system_clock::time_point awake_ = std::chrono::system_clock::now();
+  bool was_frozen_ = false;
   std::vector<std::string> woken_;
   int wakeup_ = -1;
 

@@ -20,6 +20,13 @@ constexpr duration kCleanEvery = std::chrono::seconds(5);
 /// No more calls join a statement of this size.
 constexpr std::size_t kKeptBytes = 2u << 20;
 
+void add_kept(const std::vector<result_chunk>& all, array& chunks, gate_rows& ends, const transport_limits& lim) {
+  for (const result_chunk& each : all) {
+    add_result(chunks, 0, each, lim);
+    ends.add_ends(each);
+  }
+}
+
 }  // namespace
 
 void results::watch(const std::string& reply, std::function<void(result_chunk)> on_result,
@@ -132,19 +139,32 @@ void results::store(session& db) {
   gate_rows ends;
   std::size_t calls = 0;
   for (; calls < kept_.size() && chunks.binary().size() + ends.entries().binary().size() < kKeptBytes; ++calls) {
-    for (const result_chunk& each : kept_[calls].chunks) {
-      add_result(chunks, 0, each, driver_.lim());
-      ends.add_ends(each);
-    }
+    add_kept(kept_[calls].chunks, chunks, ends, driver_.lim());
   }
   maybe_failure why;
   try {
     db.call("v1_keep_results", {chunks, ends.entries()});
   } catch (const sql_error& e) {
+    // Only the ends of children need a lock that other results do not need.
+    if ((e.is_busy() ? ends.is_used() : calls > 1) && !driver_.is_closing()) {
+      for (; calls > 0; --calls) store_first_alone();
+      return;
+    }
     if (e.is_busy() && driver_.now() < kept_.front().deadline) return;  // again, after other work
     why = explain(e, "store results", driver_.at());
   }
   for (; calls > 0; --calls) answer_first(why);
+}
+
+void results::store_first_alone() {
+  kept& call = kept_.front();
+  one_by_one_.share("store results", std::move(call.then), [this, all = std::move(call.chunks)](session&) {
+    array chunks;
+    gate_rows ends;
+    add_kept(all, chunks, ends, driver_.lim());
+    return statement{"v1_keep_results", {std::move(chunks), array(ends.entries())}, statement::effect::durable};
+  });
+  kept_.pop_front();
 }
 
 void results::answer_first(const maybe_failure& why) {

@@ -13,12 +13,13 @@
 #include <vector>
 
 #include "transports/postgresql/driver/driver.hpp"
+#include "transports/postgresql/driver/requests.hpp"
 
 namespace leveret::core::postgresql {
 
 class results final : public activity {
  public:
-  explicit results(driver& d) : driver_(d) {}
+  results(driver& d, requests& one_by_one) : driver_(d), one_by_one_(one_by_one) {}
 
   // Any thread.
   void watch(const std::string& reply, std::function<void(result_chunk)> on_result, const transport::done& then);
@@ -64,10 +65,12 @@ class results final : public activity {
   static void rewind(watcher& w, const session& db);
   void look(const std::string& reply, watcher& w, session& db);
   void store(session& db);
+  void store_first_alone();
   void answer_first(const maybe_failure& why);
   void clean(session& db);
 
   driver& driver_;
+  requests& one_by_one_;  // for the calls of a statement that has failed
   std::map<std::string, watcher> watchers_;
   bool is_blocked_ = false;
   std::atomic<time_point> last_activity_{};

@@ -247,6 +247,60 @@ BEGIN
   RETURN NEXT;
 END $$;
 
+-- As v1_round, and saves two round trips. Unless `last_look` is empty, messages that came after that snapshot lower the
+-- places of the takes. The first leases have their bodies, as far as these certainly fit into the socket's buffer.
+CREATE OR REPLACE FUNCTION v1_full_round(
+  me bigint, my_session bigint, ended bigint[], stepped bigint[], released bigint[], parts v1_message[],
+  messages v1_message[], results v1_result[], dead_jobs v1_dead_job[], keys v1_released_key[], takes v1_take[],
+  gates v1_gate_changes[], last_look text)
+RETURNS TABLE (
+  kind text, number bigint, its_msg bigint, its_seq bigint, its_bytes bigint, its_returns bigint,
+  queue text, id bytea, reply bytea, due bigint, jobs bigint, priority bigint, headers bytea, data bytea)
+LANGUAGE plpgsql AS $$
+DECLARE
+  news record;
+  room bigint := 32768;
+BEGIN
+  IF last_look <> '' AND cardinality(gates) > 0 THEN  -- settles first, because that may let messages out
+    FOR kind, number IN
+      SELECT * FROM v1_round(me, my_session, ended, stepped, released, parts, messages, results, dead_jobs, keys, '{}', gates)
+    LOOP
+      EXIT WHEN kind = 'cancelled';
+      RETURN NEXT;
+    END LOOP;
+    IF kind <> 'cancelled' THEN
+      RETURN;
+    END IF;
+    SELECT '{}', '{}', '{}', '{}', '{}' INTO ended, stepped, released, keys, gates;
+  END IF;
+  IF last_look <> '' THEN
+    FOR news IN
+      SELECT r.queue, min(r.seq) AS place
+      FROM (SELECT * FROM ended_between(last_look::pg_snapshot, pg_current_snapshot())
+            UNION ALL SELECT own, (own::text::bigint + 1)::text::xid8 FROM pg_current_xact_id_if_assigned() own) e,
+           LATERAL (SELECT x.queue, x.seq FROM ready x WHERE x.xid >= e.low AND x.xid < e.high OFFSET 0) r
+      GROUP BY r.queue
+    LOOP
+      FOR i IN 1..cardinality(takes) LOOP
+        CONTINUE WHEN (takes[i]).queue <> news.queue;
+        takes[i].place := least((takes[i]).place, news.place);
+      END LOOP;
+    END LOOP;
+  END IF;
+  FOR kind, number, its_msg, its_seq, its_bytes, its_returns IN
+    SELECT * FROM v1_round(me, my_session, ended, stepped, released, parts, messages, results, dead_jobs, keys, takes, gates)
+  LOOP
+    room := room - coalesce(its_bytes, 0);
+    IF kind = 'lease' AND room > 0 OR id IS NOT NULL THEN  -- without a row, it clears the last body
+      SELECT b.queue, b.id, b.reply, b.due, b.jobs, b.priority, b.headers, b.data
+      INTO queue, id, reply, due, jobs, priority, headers, data
+      FROM body b WHERE b.msg = its_msg AND octet_length(b.headers) < room;
+      room := room - 200 - coalesce(octet_length(headers), 0);
+    END IF;
+    RETURN NEXT;
+  END LOOP;
+END $$;
+
 CREATE OR REPLACE FUNCTION v1_bodies(msgs bigint[])
 RETURNS TABLE (msg bigint, queue text, id bytea, reply bytea, due bigint, jobs bigint, priority bigint, headers bytea, data bytea)
 LANGUAGE plpgsql AS $$

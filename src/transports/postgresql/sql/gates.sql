@@ -182,7 +182,8 @@ END $$;
 
 -- The short way for the usual change: one new entry in a gate without an owner. Returns false if the key is taken, and
 -- has then only kept the gate. A gate stays a little longer than asked, so that few steps change its indexes.
-CREATE OR REPLACE FUNCTION put_step(k v1_kept_gate, e v1_entry) RETURNS boolean LANGUAGE plpgsql SET lock_timeout = 1000 AS $$
+-- It waits only briefly, because an application's transaction may have the key: see telling.sql.
+CREATE OR REPLACE FUNCTION put_step(k v1_kept_gate, e v1_entry) RETURNS boolean LANGUAGE plpgsql SET lock_timeout = 100 AS $$
 DECLARE
   now bigint := now_ms();
 BEGIN

@@ -25,7 +25,8 @@ BEGIN
     functions := functions || '{v1_join, v1_consume, v1_leave, v1_look, v1_round, v1_cancelled, v1_clean, v1_lead,
                                 v1_returns_in_place,
                                 v1_stop_leading, v1_report, v1_last_number, v1_purge, v1_revise_dead, v1_erase,
-                                v1_news, v1_pass_on, v1_keep_report, v1_stay_alive, v1_hand_over, v1_counts_costs}';
+                                v1_news, v1_pass_on, v1_keep_report, v1_stay_alive, v1_hand_over, v1_counts_costs,
+                                v1_full_round}';
   END IF;
   -- GRANT is DDL even if it changes nothing.
   IF NOT EXISTS (SELECT FROM pg_namespace, aclexplode(nspacl)
@@ -57,7 +58,7 @@ BEGIN
                  ('v1_pass_on', 'v1_look'), ('v1_keep_report', 'v1_look'), ('v1_stay_alive', 'v1_look'),
                  ('v1_dead_that_fit', 'v1_dead'), ('v1_hand_over', 'v1_look'), ('v1_gates_with_oldest', 'v1_gates'),
                  ('v1_tell_in_transaction', 'v1_change_gates'), ('v1_counts_costs', 'v1_look'),
-                 ('v1_replace_waiting', 'v1_cancel')) like_it (added, earlier),
+                 ('v1_replace_waiting', 'v1_cancel'), ('v1_full_round', 'v1_round')) like_it (added, earlier),
          pg_proc new, pg_proc old, aclexplode(old.proacl) acl
     WHERE new.oid = ANY (own) AND new.proname = added AND old.oid = ANY (own) AND old.proname = earlier
       AND acl.grantee <> 0
