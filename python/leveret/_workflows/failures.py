@@ -17,7 +17,6 @@ import sys
 import time
 from collections import Counter
 from enum import IntEnum
-from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
@@ -26,6 +25,7 @@ from leveret._base.blocking import new_lock
 from leveret._base.errors import BrokerUnavailable, JobFailed, SoftTimeLimit, TimedOut
 from leveret._jobs.steps_format import FAILED, STEP
 from leveret._workflows.branches import here, is_older_sibling, is_within, tick
+from leveret._workflows.lazy import lazy_property
 from leveret._workflows.mistakes import Mistake
 from leveret._workflows.step_errors import KeptError, lost_class, read_entry, with_error
 from leveret._workflows.waiting import final, leaves
@@ -183,11 +183,11 @@ class Failures:
         """Whether no call would change or raise a failure of this run."""
         return not (any(self._held) or self._outage or self._tried_again)
 
-    @cached_property
+    @lazy_property
     def _earlier(self) -> set[str]:
         return set(self._steps.kept.failed)
 
-    @cached_property
+    @lazy_property
     def unmet(self) -> set[str]:
         """The names with a failure of an earlier run that this run has not raised yet."""
         return set(self._earlier)

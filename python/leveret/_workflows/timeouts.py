@@ -14,13 +14,14 @@ import time
 import weakref
 from bisect import bisect
 from collections import Counter
-from functools import cached_property, partial
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from leveret._workflows.blocks import blocks_around, run_blocks
 from leveret._workflows.branches import adopt, here, is_within, tick
 from leveret._workflows.failures import Call
 from leveret._workflows.insides import check_insides
+from leveret._workflows.lazy import lazy_property
 from leveret._workflows.timers import EARLY, Timer, last_timer, observe, timers_around, watch
 from leveret._workflows.waiting import final
 
@@ -173,7 +174,7 @@ class Timeouts:
 
     # Owing. The entries must have been read.
 
-    @cached_property
+    @lazy_property
     def ahead(self) -> dict[str, dict[str, KeptError]]:
         """The kept timeouts, by the last call before them."""
         found: dict[str, dict[str, KeptError]] = {}
@@ -182,7 +183,7 @@ class Timeouts:
                 found.setdefault(entry.after or parts[1], {})[name] = entry
         return found
 
-    @cached_property
+    @lazy_property
     def _unmet_steps(self) -> set[str]:
         return set(kept.times) if (kept := self._kept()) else set()
 

@@ -7,10 +7,10 @@ passed that call *owes* the undo: until it gets there, each call that no run has
 from __future__ import annotations
 
 import threading
-from functools import cached_property
 from typing import TYPE_CHECKING
 
 from leveret._workflows.branches import is_within
+from leveret._workflows.lazy import lazy_property
 from leveret._workflows.step_errors import KeptError, lost_class, read_error, with_error
 from leveret._workflows.waiting import final
 
@@ -34,7 +34,7 @@ class Undos:
         self._owed: dict[str, tuple[int, Branch, KeptError]] = {}
         self._raised: list[BaseException] = []
 
-    @cached_property
+    @lazy_property
     def ahead(self) -> dict[str, list[KeptError]]:
         """The kept exceptions that are not owed yet, by the call before them. The empty name is the handler's start."""
         found: dict[str, list[KeptError]] = {}

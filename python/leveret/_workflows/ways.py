@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from functools import cached_property
 from typing import TYPE_CHECKING, Protocol
 
 import msgspec
@@ -21,6 +20,7 @@ from leveret._base.blocking import new_lock
 from leveret._jobs.steps_format import STEP
 from leveret._workflows.blocks import blocks_around, inside_step, run_blocks
 from leveret._workflows.branches import is_older_sibling, is_within
+from leveret._workflows.lazy import lazy_property
 from leveret._workflows.places import may_be_same
 from leveret._workflows.step_errors import KeptError, with_error
 from leveret._workflows.timers import EARLY
@@ -89,7 +89,7 @@ class Ways:
         self._handled: dict[str, BaseException] = {}
         """By the calls with kept places that only plain steps have followed: what the handler was handling."""
 
-    @cached_property
+    @lazy_property
     def ahead(self) -> dict[str, list[str]]:
         """The places that have timed out in earlier runs, by the call after them. The entries must have been read."""
         failures = self._steps.failures
@@ -97,7 +97,7 @@ class Ways:
         failures.unmet.difference_update(names)
         return {each.removesuffix(_SUFFIX): entry.places for each in names if (entry := failures.earlier(each))}
 
-    @cached_property
+    @lazy_property
     def _enclosed(self) -> dict[str, list[tuple[str, str]]]:
         """The blocks of the kept steps."""
         kept, read = self._steps.kept, msgspec.json.Decoder(_Enclosed).decode

@@ -176,6 +176,19 @@ def test_the_steps_of_threads_share_round_trips_and_waits_for_the_disk(site, rel
     assert waits[-1]
 
 
+def test_the_workflows_of_a_worker_read_their_steps_together(relay, app):
+    together = threading.Barrier(THREADS)
+
+    @app.task(name="flow")
+    def flow():
+        together.wait(PATIENCE)
+        return leveret.current_job().step("one", int)
+
+    with app.worker(threads=THREADS):
+        assert list(flow.send_many([()] * 2 * THREADS).results(PATIENCE)) == [0] * 2 * THREADS
+    assert relay.count("v1_entries") < THREADS
+
+
 def test_more_threads_than_a_round_trip_holds_get_their_answers(app):
     with ThreadPoolExecutor(300) as pool:
         check_steps(start_threads(pool, app, 300, 3), 3)
