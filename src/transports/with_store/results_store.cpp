@@ -269,13 +269,6 @@ class storing_transport final : public forwarding_transport, parts::result_store
 
 }  // namespace
 
-bool is_outage(const std::string& why) {
-  const auto causes = {"Connection refused", "timed out", "timeout expired", "no answer",       "did not answer",
-                       "unreachable",        "No route",  "not known",       "name resolution", "No address"};
-  return std::any_of(causes.begin(), causes.end(),
-                     [&why](const char* each) { return why.find(each) != std::string::npos; });
-}
-
 std::unique_ptr<transport> with_results(std::unique_ptr<transport> broker, std::unique_ptr<backend> store, loop& l,
                                         const transport_limits& lim) {
   return std::make_unique<storing_transport>(std::move(broker), std::move(store), l, lim);

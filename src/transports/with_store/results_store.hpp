@@ -16,8 +16,6 @@ namespace leveret::core {
 /// Whether opening fails if the store's server is away. Otherwise the store goes on trying to connect. A server that
 /// answers and refuses, as for a wrong password, is always an error.
 enum class store_need { now, later };
-/// Whether the text of a failed connection says that no server has answered.
-[[nodiscard]] bool is_outage(const std::string& why);
 /// As open_transport, which needs the store now.
 [[nodiscard]] std::unique_ptr<transport> open_transport(const std::string& url, loop& l, const transport_limits& lim,
                                                         store_need need);
