@@ -189,10 +189,11 @@ def test_the_sender_and_the_application_learn_of_a_purge(shop):
 
 
 @pytest.mark.parametrize("setup", ["postgresql", "rabbitmq", "rabbitmq with sqlite"])
-def test_a_purge_includes_ordered_jobs_and_counts_jobs(shop):
+def test_a_purge_includes_ordered_jobs_and_counts_jobs(shop, setup):
     task = shop.app.task(name="in_order", queue=shop.queue, ordered=True)(lambda: None)
     jobs = [*task.options(key="k").send_many([()] * 3), *shop.echo.send_many([("a",), ("b",)])]
-    until(lambda: sum(each.ready for each in known_queues(shop.client, [shop.queue])) == 2, "both are counted")
+    messages = 2 if setup == "postgresql" else 3  # on RabbitMQ, the first ordered message has one job
+    until(lambda: sum(each.ready for each in known_queues(shop.client, [shop.queue])) == messages, "all are counted")
     assert purge(shop.client, shop.queue) == (2, 5)
     assert {end.state for end in shop.app.results(jobs, PATIENCE)} == {"cancelled"}
 
