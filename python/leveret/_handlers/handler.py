@@ -212,7 +212,9 @@ class Handler:
         elif steps is not None and steps.catch.is_end(error):
             verdict = Verdict(FAILED, "", 0, NextAttempt(ends=steps.catch.state))
         elif steps is not None and all(each in steps.outages for each in leaves(error)):
-            verdict = _not_counted(Verdict(FAILED, text_of(error)), retry_count)
+            verdict = Verdict(FAILED, text_of(error))
+            if not steps.never_twice or steps.catch.state:
+                verdict = _not_counted(verdict, retry_count)
         elif steps is not None:
             verdict = self._judged_with_steps(error, retry_count, steps)
         else:

@@ -124,7 +124,7 @@ class Steps:
         self._mark = object()
         """The value of `_stopped` for this run."""
         self._last_attempt: bool = job.last_attempt
-        self._never_twice = spec.settings.max_crashes == 1 and job.last_attempt and job.retry_count == 0
+        self.never_twice = spec.settings.max_crashes == 1 and job.last_attempt and job.retry_count == 0
         self._turns: dict[asyncio.AbstractEventLoop, Turns] = {}
         self._is_ending = False
         self._progress = HeldProgress(probe)
@@ -334,7 +334,7 @@ class Steps:
             if error not in self._of_functions:
                 self.outages.append(error)
                 self.failures.note_outage(name, error)
-                self.job.last_attempt = False
+                self.job.last_attempt = self.never_twice and not self.catch.state
             raise
 
     @property
@@ -504,7 +504,7 @@ class Steps:
     def advance(self) -> None:
         """Note that this run has kept a new step, so that its failure does not count."""
         self._probe.kept_step()
-        if not self._never_twice:
+        if not self.never_twice:
             self.advanced, self.job.last_attempt = True, False
 
     def value(self, kind: Kind, name: str, kept: Step, codec: Codec) -> Any:

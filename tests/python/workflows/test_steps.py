@@ -329,6 +329,18 @@ def test_a_run_that_cannot_reach_the_store_is_not_an_attempt(app, calls, monkeyp
     assert (dead.attempts, dead.message) == (1, "another broker")
 
 
+def test_an_outage_repeats_no_step_of_a_job_that_must_not_start_twice(app, calls, monkeypatch):
+    def unreliable(_steps):
+        if calls["x"] == 1 and not calls["outages"]:
+            calls["outages"] += 1
+            raise leveret.BrokerUnavailable("the store")
+        return client_of(app)
+
+    monkeypatch.setattr(steps.Steps, "client", property(unreliable))
+    dead = run_once(app, lambda: current_job().step("charge", calls.update, "x"), max_retries=0, max_crashes=1)
+    assert (calls["x"], dead.message) == (1, "the store")
+
+
 def test_a_run_that_fails_after_a_new_step_is_retried_after_the_backoff(app):
     @app.task(backoff=lambda _failures: 100, max_retries=0)
     def flow():
