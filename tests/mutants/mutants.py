@@ -255,8 +255,8 @@ MUTANTS = (
     Mutant(
         "SQLite: a release is charged",
         "src/transports/sqlite/writer/deliveries.cpp",
-        "file_.db.give_back(owner_.key(), found->second.l, false);",
-        "file_.db.give_back(owner_.key(), found->second.l, true);",
+        "file_.db.give_back(owner_.key(), current_lease(token), false);",
+        "file_.db.give_back(owner_.key(), current_lease(token), true);",
         "conformance_test",
         "*/sqlite",
     ),
@@ -444,8 +444,8 @@ MUTANTS = (
     RuleMutant(
         "rule 3: jobs stay in their message when their results are stored",
         "src/transports/sqlite/store/store.cpp",
-        "bool store::replace(owner_key owner, lease& l, const message& m) {\n",
-        "bool store::replace(owner_key owner, lease& l, const message& m) {\n"
+        "bool store::replace(owner_key owner, lease& l, const message& m, bool gives_up_place) {\n",
+        "bool store::replace(owner_key owner, lease& l, const message& m, bool gives_up_place) {\n"
         "  if (std::int64_t{m.jobs} < l.jobs) return holds(owner, l);\n",
         rule=3,
         needs_faults=True,
@@ -453,8 +453,8 @@ MUTANTS = (
     RuleMutant(
         "rule 4: the mark of a begin is not stored",
         "src/transports/sqlite/store/store.cpp",
-        "bool store::replace(owner_key owner, lease& l, const message& m) {\n",
-        "bool store::replace(owner_key owner, lease& l, const message& m) {\n"
+        "bool store::replace(owner_key owner, lease& l, const message& m, bool gives_up_place) {\n",
+        "bool store::replace(owner_key owner, lease& l, const message& m, bool gives_up_place) {\n"
         "  if (std::int64_t{m.jobs} == l.jobs) return holds(owner, l);\n",
         rule=4,
         needs_faults=True,

@@ -472,7 +472,8 @@ def test_with_a_store_a_kill_repeats_no_finished_job_of_a_batch(with_store, igno
 
 def test_a_kill_between_results_and_their_note_repeats_no_ordered_job(with_store) -> None:
     site = with_store
-    jobs = site.tasks.ordered.send_many([("k", "a"), ("k", "held"), ("k", "b")])
+    # The first two messages have three jobs, and the third has the others.
+    jobs = list(site.tasks.ordered.send_many(("k", name) for name in (*"xyz", "a", "held", "b")))[3:]
     with site.worker() as worker:
         jobs[0].result(PATIENCE)
         until(lambda: "held" in site.begun(), "the second job runs")
@@ -482,4 +483,4 @@ def test_a_kill_between_results_and_their_note_repeats_no_ordered_job(with_store
     site.gate.touch()
     with site.worker():
         assert site.ends(jobs) == ["succeeded"] * 3
-    assert site.begun() == ["a", "held", "held", "b"]
+    assert site.begun() == [*"xyz", "a", "held", "held", "b"]
