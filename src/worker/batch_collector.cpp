@@ -205,6 +205,7 @@ void batch_collector::check_windows() {
     l.bytes += a.running->what().msg.data.size();
     l.largest = std::max(l.largest, a.running->what().msg.data.size());
   }
+  // NOLINTNEXTLINE(bugprone-nondeterministic-pointer-iteration-order): each queue has groups of its own
   for (const auto& [queue, l] : loads) {
     const window w = queues_.window_of(*queue);
     // While a thread is free, a window grows to the prefetch.

@@ -118,8 +118,9 @@ std::vector<delivery_token> sharing::waiting_in(const consumed_queue& queue) con
 
 // The jobs have become slower since these messages were taken. The window stays full, so they do not come back here.
 void sharing::return_surplus(consumed_queue& queue) {
-  if (c_.can.pushes_messages || queue.throttled || queue.held == 0) return;
-  const std::uint32_t window = queues_.window_of(queue).messages;
+  if (c_.can.pushes_messages || queue.held == 0) return;
+  const std::uint32_t window = queue.throttled ? std::max(queue.size.size() + c_.handlers.threads(), queue.collects)
+                                               : queues_.window_of(queue).messages;
   if (queue.held <= window) return;
   const std::vector<delivery_token> tokens = waiting_in(queue);
   for (std::size_t i = 0; i + window < tokens.size(); ++i) {

@@ -80,6 +80,19 @@ def test_prefetched_jobs_return_in_front_of_the_backlog(site: Site, seconds: int
     assert ("other", 19) in site.started or site.started.count(("stuck", "long")) < 8
 
 
+@pytest.mark.nightly("waits for slow jobs")
+@pytest.mark.parametrize("broker", ["sqlite"], indirect=True)
+def test_slower_jobs_return_also_from_a_window_that_was_not_full(site: Site) -> None:
+    for job in [("quick", 0)] * 200 + [("long", 1)] * 12:
+        site.tasks.work.send(*job)
+    site.add_worker("stuck")
+    until(lambda: site.names().count("long") >= 2, "the worker has taken all that there was")
+    site.send_backlog()
+    site.add_worker("other")
+    until(lambda: ("other", "long") in site.started or site.names().count("long") == 12, "slower jobs start")
+    assert ("other", "long") in site.started
+
+
 @pytest.mark.nightly("jobs leave after 10 s")
 def test_jobs_from_the_store_of_rabbitmq_return_in_front_of_its_backlog(node, tmp_path) -> None:
     url = f"{node.add_vhost('held-jobs')}?results=sqlite:///{tmp_path}/store.db"
