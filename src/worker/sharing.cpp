@@ -119,6 +119,17 @@ std::vector<delivery_token> sharing::waiting_in(const consumed_queue& queue) con
 // The jobs have become slower since these messages were taken. The window stays full, so they do not come back here.
 void sharing::return_surplus(consumed_queue& queue) {
   if (c_.can.pushes_messages || queue.held == 0) return;
+  // A thread that was free while quick jobs were settled has widened the window, as if they ran without a thread.
+  if (queue.size.size() > c_.handlers.threads() && !queue.rivals) {
+    std::uint32_t running = 0;
+    bool has_waited = false;
+    for (const auto& [token, a] : held_) {
+      if (a.queue != &queue || !a.starts_jobs() || a.collected) continue;
+      running += a.running->started() ? 1u : 0u;
+      has_waited = has_waited || (!a.running->started() && c_.events.now() - a.since >= c_.settings.long_job);
+    }
+    if (has_waited && queue.size.too_many(std::max(running, c_.handlers.threads()))) queues_.resize(queue);
+  }
   const std::uint32_t window = queue.throttled ? std::max(queue.size.size() + c_.handlers.threads(), queue.collects)
                                                : queues_.window_of(queue).messages;
   if (queue.held <= window) return;

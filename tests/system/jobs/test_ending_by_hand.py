@@ -194,7 +194,7 @@ def test_a_purge_includes_ordered_jobs_and_counts_jobs(shop, setup):
     jobs = [*task.options(key="k").send_many([()] * 3), *shop.echo.send_many([("a",), ("b",)])]
     messages = 2 if setup == "postgresql" else 3  # on RabbitMQ, the first ordered message has one job
     until(lambda: sum(each.ready for each in known_queues(shop.client, [shop.queue])) == messages, "all are counted")
-    assert purge(shop.client, shop.queue) == (2, 5)
+    assert purge(shop.client, shop.queue) == (messages, 5)
     assert {end.state for end in shop.app.results(jobs, PATIENCE)} == {"cancelled"}
 
 
