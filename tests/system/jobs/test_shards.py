@@ -48,10 +48,13 @@ def numbers(broker: Broker, first: int, jobs: int = JOBS) -> list[tuple[str, int
 def test_a_worker_finds_the_shards_that_are_there(broker: Broker, effects: Path) -> None:
     with leveret.App(broker.url, batch_bytes=1_000) as app:
         jobs = spread(app, broker).send_many(numbers(broker, 0))
-        before = waiting(broker)
-        assert list(before) == names(broker)
-        assert min(before.values()) > 0
-        assert max(before.values()) - min(before.values()) <= 1, "in turn"
+        assert list(waiting(broker)) == names(broker)
+
+        def are_even() -> bool:
+            ready = waiting(broker).values()
+            return min(ready) > 0 and max(ready) - min(ready) <= 1
+
+        until(are_even, "the shards got their messages in turn")  # a busy RabbitMQ answers with earlier counts
         counts = broker.drain(effects)
         assert counts["succeeded"] == JOBS
         assert sorted(jobs.results(timeout=PATIENCE)) == list(range(JOBS))
