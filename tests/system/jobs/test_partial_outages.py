@@ -47,6 +47,7 @@ def send_with_replies_to(site, queue, count, arguments=None):
     site.send("child", 0)
     with site.host.channel() as channel:
         channel.queue_declare(queue, durable=True, arguments=arguments)
+        channel.confirm_delivery()
         for n in range(count):
             properties = pika.BasicProperties(reply_to=queue, message_id=uuid.uuid4().hex)
             channel.basic_publish("", "default", f'{{"task":"child","args":[{n + 2}],"retry_count":0}}', properties)
