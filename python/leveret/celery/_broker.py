@@ -194,7 +194,7 @@ class Broker:
     def native(self) -> leveret.App:
         """The app, with all tasks that are known by now. Another `broker_url` gives another app."""
         conf = self._app.conf
-        self._app.finalize(auto=True)
+        tasks = self._app.tasks  # finalizes the app, before the lock is taken
         wanted = conf.broker_url, conf.result_backend, conf.broker_use_ssl
         with self._lock:
             if self.find_site is not None:
@@ -204,10 +204,10 @@ class Broker:
             else:
                 native = leveret.App(self.url(), name=self.name, keep_dead=KEEP_DEAD, lifespan=lifespan_around(None))
                 self._made_for = wanted
-            self.declare(native)
+            self.declare(native, tasks)
             return native
 
-    def declare(self, native: leveret.App) -> None:
+    def declare(self, native: leveret.App, known: dict[str, Any] | None = None) -> None:
         """Give an app the tasks and the schedules that it does not have yet."""
         with self._lock:
             if native is not self._native:
@@ -216,7 +216,7 @@ class Broker:
                 self._give_defaults(native)
                 registry_of(native).before_load = lambda: self.declare(native) if native is self._native else None
                 self._native, self._declared, self._own_queues, self._senders = native, set(), set(), {}
-            tasks = self._app.tasks
+            tasks: dict[str, Any] = known or self._app.tasks
             if len(self._declared) != len(tasks):
                 for name in sorted(tasks.keys() - self._declared):
                     with doctor_goes_on():

@@ -581,7 +581,7 @@ with cProfile.Profile() as profile:
     task.delay(2)
 print(pstats.Stats(profile).total_calls)
 """
-    assert int(subprocess.check_output([sys.executable, "-c", script])) < 310
+    assert int(subprocess.check_output([sys.executable, "-c", script])) < 300
 
 
 @pytest.mark.parametrize("how", ["done", "replayed"])
