@@ -137,6 +137,7 @@ nb::object current_job_of(running_job& job) {
     job.flag->message_id = frame.message_id;
     job.flag->line = frame.line;
     job.flag->worker = frame.worker;
+    job.flag->starts_once = frame.starts_once;
     if (!frame.job->has_whole()) job.flag->first_since = core::first_since(frame.job_id, frame.line);
     job.flag->stopping.store(frame.stopping, std::memory_order_release);
   }
@@ -572,6 +573,7 @@ void init_handlers(nb::module_& m) {
       .def("steps", &job_probe::steps, nb::sig("def steps(self) -> typing.Any"), "What `set_steps` has set, or None.")
       .def("set_steps", &job_probe::set_steps, nb::arg("steps"),
            "Keeps an object for the verdict on the attempt, unless there is one already or the attempt is over.")
+      .def("starts_once", &job_probe::starts_once, "Whether the job was sent with max_crashes=1.")
       .def("kept_step", &job_probe::kept_step, "Tells the worker that this run has kept a new step.")
       .def("has_steps", &job_probe::has_steps, "Whether an earlier run has used steps, and has not crashed.")
       .def("use_steps", &job_probe::use_steps,

@@ -33,6 +33,7 @@ struct stop_flag {
   std::string_view line;  // only read while `stopping` is set, like the next one
   std::string_view worker;
   std::optional<core::unix_ms> first_since;  // none for a foreign object, whose id a kill may change
+  bool starts_once = false;
   bool kept_step = false;
   nb::object steps;  // the attempt's leveret._workflows.steps.Steps, from its first step until the handler has ended
 };
@@ -68,6 +69,7 @@ class job_probe {
     return std::tuple(gate, *flag_->first_since, flag_->id_since);
   }
   [[nodiscard]] bool has_steps() const { return running() && core::has_steps(flag_->line); }
+  [[nodiscard]] bool starts_once() const noexcept { return flag_->starts_once; }
   void kept_step() const {
     flag_->kept_step = true;
     if (running() && flag_->control != nullptr) flag_->control->kept_step(flag_->message_id, flag_->id);

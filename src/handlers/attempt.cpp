@@ -19,7 +19,7 @@ namespace leveret::core {
 
 message_view view_of(const message& m) {
   const bool heard = m.find_header(kHeaderEnded) != nullptr;
-  message_view v{m.id, m.queue, 0, heard || !m.reply.empty(), m.progress_address(), heard, m.due};
+  message_view v{m.id, m.queue, 0, heard || !m.reply.empty(), m.progress_address(), heard, m.due, starts_once(m)};
   if (const std::string* text = m.find_header(kHeaderUnknownSince)) {
     std::from_chars(text->data(), text->data() + text->size(), v.unknown_since);
   }
@@ -148,6 +148,7 @@ void attempt_runner::begin(const message_view& m) {
   frame_.message_id = m.id;
   frame_.reply = m.reply;
   frame_.wants_result = m.wants_results;
+  frame_.starts_once = m.starts_once;
   times_.begin(frame_.queue, m.id, m.due);
   id_.assign(m.id);
   id_.push_back('/');

@@ -95,7 +95,8 @@ struct message_view {
   std::string_view reply;     ///< the address of its sender; empty: none
   /// There are notices of its jobs' ends, so outcomes must include exactly when the last attempt began.
   bool tells_start = false;
-  unix_ms due = 0;  ///< 0: immediately
+  unix_ms due = 0;           ///< 0: immediately
+  bool starts_once = false;  ///< see message/crashes.hpp
 };
 [[nodiscard]] message_view view_of(const message& m);
 

@@ -85,6 +85,7 @@ struct leveret_call {
   std::string_view queue;
   leveret::core::unix_ms deadline = 0;  ///< 0: none
   bool wants_result = true;             ///< false: a result would be dropped, so it need not be written
+  bool starts_once = false;             ///< see message/crashes.hpp
   const std::atomic<bool>* stopping = nullptr;
   leveret::core::job_control* control = nullptr;  ///< may be null
   std::string_view worker;                        ///< its name in records

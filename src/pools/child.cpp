@@ -481,7 +481,8 @@ bool pool_child::run_block(std::uint32_t writer, attempt_runner& runner, block_v
                 head.wants_results != 0,
                 {block.reply(), head.reply_size},
                 head.tells_start != 0,
-                head.due});
+                head.due,
+                head.starts_once != 0});
   line_sink sink(*this, writer);
   sink.begin(block, key);
   const std::uint32_t turn = state_.header().turn.load(std::memory_order_relaxed);

@@ -364,6 +364,7 @@ bool process_pool::place_one(std::uint32_t lane_number, const waiting_lines& wha
   head.unknown_since = said.unknown_since;
   head.wants_results = said.wants_results ? 1 : 0;
   head.tells_start = said.tells_start ? 1 : 0;
+  head.starts_once = said.starts_once ? 1 : 0;
   head.due = said.due;
   head.reply_size = static_cast<std::uint32_t>(reply.size());
   head.renumbered = some ? 1 : 0;

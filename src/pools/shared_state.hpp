@@ -217,9 +217,10 @@ struct shared_block {
   std::int64_t unknown_since;
   std::uint64_t body_at;     ///< in the memory for bodies; kCopied: the body is here
   std::uint32_t reply_size;  ///< 0: the sender wants no results
-  std::uint16_t renumbered;
-  std::uint8_t wants_results;  ///< see message_view, also for the next one
+  std::uint8_t renumbered;
+  std::uint8_t wants_results;  ///< see message_view, also for the next two
   std::uint8_t tells_start;
+  std::uint8_t starts_once;
   std::int64_t due;
   alignas(64) std::atomic<std::uint32_t> cursor;
   std::atomic<std::uint32_t> complete;  ///< 1: the bits of all lines are set

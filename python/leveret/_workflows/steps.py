@@ -124,7 +124,8 @@ class Steps:
         self._mark = object()
         """The value of `_stopped` for this run."""
         self._last_attempt: bool = job.last_attempt
-        self.never_twice = spec.settings.max_crashes == 1 and job.last_attempt and job.retry_count == 0
+        starts_once = probe.starts_once() or spec.settings.max_crashes == 1
+        self.never_twice = starts_once and job.last_attempt and job.retry_count == 0
         self._turns: dict[asyncio.AbstractEventLoop, Turns] = {}
         self._is_ending = False
         self._progress = HeldProgress(probe)
