@@ -17,6 +17,7 @@
 #endif
 
 #include "base/faults.hpp"
+#include "base/refusing_server.hpp"
 #include "base/signals_blocked.hpp"
 #include "base/system.hpp"
 #include "pools/stop_signals.hpp"
@@ -540,6 +541,8 @@ bool pool_child::is_silent() const {
 }
 
 void pool_child::check_complete(block_view block) const noexcept {
+  std::atomic<std::size_t>& shared = state_.child(index_).refusing_server;
+  if (const std::size_t own = refusing_server; own != shared.load(std::memory_order_relaxed)) shared = own;
   // All writers change the same word, so their changes have an order, and the last writer sees all bits.
   if (block.head().complete.fetch_or(0, std::memory_order_acq_rel) != 0) return;
   if (block.all_ended() && block.head().complete.exchange(1, std::memory_order_acq_rel) == 0) parked_out_.notify();

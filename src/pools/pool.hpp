@@ -12,6 +12,7 @@
 #include <utility>
 #include <vector>
 
+#include "base/refusing_server.hpp"
 #include "message/queue_names.hpp"
 #include "pools/work.hpp"
 
@@ -76,6 +77,8 @@ class pool {
   [[nodiscard]] virtual std::vector<const times_table*> times() const { return {}; }
   /// On the loop.
   [[nodiscard]] virtual child_deaths deaths() const { return {}; }
+  /// Whether the server with this key refuses the password of a process that runs handlers. Any thread.
+  [[nodiscard]] virtual bool is_refused_by(std::size_t server) const { return refusing_server == server; }
   /// The flag with which handlers see that the worker is stopping.
   [[nodiscard]] virtual std::atomic<bool>& stopping() = 0;
   /// Interrupts the running handlers, and gives them a moment to clean up, unless `hurried` returns true. Their lines

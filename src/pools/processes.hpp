@@ -116,6 +116,12 @@ class process_pool final : public pool {
   void prioritize(const std::string& queue, job_priority priority) override { lanes_.prioritize(queue, priority); }
   [[nodiscard]] std::vector<const times_table*> times() const override;
   [[nodiscard]] child_deaths deaths() const override { return deaths_; }
+  [[nodiscard]] bool is_refused_by(std::size_t server) const override {
+    for (std::uint32_t child = 0; child < state_.header().processes; ++child) {
+      if (state_.child(child).refusing_server == server) return true;
+    }
+    return false;
+  }
   [[nodiscard]] std::atomic<bool>& stopping() override { return state_.header().stopping; }
   void cancel(std::string_view job_id, unix_ms time) override;
   void set_grace_end(unix_ms time) override { state_.header().grace_end.store(time, std::memory_order_release); }

@@ -157,9 +157,10 @@ struct shared_header {
 enum class child_state : std::uint32_t { starting, ready, ending };
 
 struct alignas(64) shared_child {
-  std::atomic<std::uint32_t> state;    ///< child_state; written by the child
-  std::atomic<std::uint32_t> retired;  ///< 1: starts no more lines, and ends; written by the worker process
-  std::atomic<std::uint32_t> used_up;  ///< 1: the same, since it has taken its last line; written by the child
+  std::atomic<std::uint32_t> state;          ///< child_state; written by the child
+  std::atomic<std::uint32_t> retired;        ///< 1: starts no more lines, and ends; written by the worker process
+  std::atomic<std::uint32_t> used_up;        ///< 1: the same, since it has taken its last line; written by the child
+  std::atomic<std::size_t> refusing_server;  ///< see refusing_server.hpp; written by the child when a line has ended
 
   [[nodiscard]] bool is_leaving() const noexcept {
     return (retired.load(std::memory_order_relaxed) | used_up.load(std::memory_order_relaxed)) != 0;

@@ -4,12 +4,19 @@
 #include <algorithm>
 #include <chrono>
 #include <cstdint>
+#include <leveret/error.hpp>
 #include <string>
 
+#include "base/refusing_server.hpp"
 #include "message/ids.hpp"
 #include "transports/transport.hpp"
 
 namespace leveret::core {
+
+/// Thrown if a transport's first login is refused.
+struct login_refused_error : broker_unavailable {
+  using broker_unavailable::broker_unavailable;
+};
 
 /// The pause after a refusal that follows `earlier` ones: about 2, 4, 8, 16 and then 20 s. Unlike full jitter it is
 /// never short, because hosted servers block an address after many failed logins.

@@ -20,6 +20,7 @@
 #include "pools/threads.hpp"
 #include "settling/ended_jobs.hpp"
 #include "transports/default_url.hpp"
+#include "transports/with_store/results_store.hpp"
 #include "worker/cancellation_watch.hpp"
 #include "worker/dropped_limits.hpp"
 #include "worker/former_queues.hpp"
@@ -78,6 +79,7 @@ struct worker::state {
   jobs_of_worker jobs{*this};  // before the members that use it
   run_settings running;
   std::string report_name;
+  std::vector<std::string> servers;  // the broker and its store, without passwords
   // Two workers may have the same name.
   const std::string report_id = make_message_id(wall_clock_now(), system_random());
   measures measured{tasks};
@@ -139,6 +141,17 @@ struct worker::state {
       });
       return;
     }
+  }
+
+  /// PostgreSQL leaves connections open when a password changes. Then only those that handlers open later are refused.
+  [[nodiscard]] health how_it_is() const {
+    const health own = broker->how_it_is();
+    if (own.state != health_state::connected || !handlers) return own;
+    for (const std::string& server : servers) {
+      if (!handlers->is_refused_by(server_key(server))) continue;
+      return {health_state::connecting, server + " refuses the password when jobs connect to it", false, true};
+    }
+    return own;
   }
 
   [[nodiscard]] worker_facts facts() {
@@ -270,6 +283,10 @@ void worker::start() {
   };
   if (s.options.lim.client_name.empty()) s.options.lim.client_name = s.report_name;
   s.broker = open_transport(s.options.url, s.events, s.options.lim);
+  s.servers = {s.broker->where_broker()};
+  if (const std::string store = split_results(s.options.url).results; !store.empty()) {
+    s.servers.push_back(display_results_url(store));
+  }
   if (s.processes) {
     s.processes->attach(s.events, s.tasks, s.log, s.jobs);
     s.handlers = std::move(s.processes);
@@ -493,14 +510,14 @@ worker::liveness worker::look(std::chrono::milliseconds patience) const {
   auto answer = std::make_shared<std::promise<liveness>>();
   std::future<liveness> consuming = answer->get_future();
   s.events.post([&s, answer] {
-    const bool is_locked_out = s.broker->how_it_is().is_password_refused && s.decisions->running(1).empty();
+    const bool is_locked_out = s.how_it_is().is_password_refused && s.decisions->running(1).empty();
     answer->set_value({true, s.decisions->consuming(), {}, is_locked_out});
   });
   if (consuming.wait_for(patience) != std::future_status::ready) {
     return {false, false, "its loop has not turned for " + std::to_string(patience.count()) + " ms"};
   }
   liveness l = consuming.get();
-  const health broker = s.broker->how_it_is();
+  const health broker = s.how_it_is();
   if (!l.ready) l.detail = "it does not consume from all of its queues";
   if (broker.state != health_state::connected) {
     l.ready = false;
@@ -534,7 +551,7 @@ std::string worker::where() const {
 const worker_options& worker::options() const { return state_->options; }
 
 health worker::how_it_is() const {
-  return state_->broker ? state_->broker->how_it_is() : health{health_state::closed, "not started"};
+  return state_->broker ? state_->how_it_is() : health{health_state::closed, "not started"};
 }
 
 }  // namespace leveret::core

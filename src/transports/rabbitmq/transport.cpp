@@ -110,7 +110,9 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
     const maybe_failure why = attempt.get();  // the attempt itself has a timeout
     if (!why) return;
     close(loop_.now());
-    throw broker_unavailable("cannot connect to RabbitMQ at " + why->text);
+    const std::string text = "cannot connect to RabbitMQ at " + why->text;
+    if (publishing_.refused() != refusal::none) throw login_refused_error(text);  // its thread has ended
+    throw broker_unavailable(text);
   }
 
   parts::dead_jobs& dead() override { return *this; }
@@ -432,6 +434,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
       h.detail = where_ + ": " + (publishing_.up() == nullptr ? publishing_.detail() : consuming_.detail());
       const link& down = publishing_.refused() != refusal::none ? publishing_ : consuming_;
       h.is_password_refused = down.refused() == refusal::password;
+      if (h.is_password_refused) record_refusal(where_);
       if (down.refused() != refusal::none && std::exchange(warns_of_refusal_, false)) {
         warn_of_refusal(loop_, limits_, where_ + ": " + down.detail());
       }
@@ -444,6 +447,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
     } else {
       h.detail = publishing_.server();
       warns_of_refusal_ = true;
+      record_login(where_);
     }
     const std::lock_guard lock(health_mutex_);
     health_ = std::move(h);

@@ -27,6 +27,10 @@ def hold(file: str) -> None:
     open(file, "w").close()
     while os.path.exists(file):
         time.sleep(0.1)
+
+@app.task(max_retries=0)
+def forward() -> None:
+    hold.options(queue="unread").send("")
 """
 
 
@@ -99,6 +103,36 @@ def test_idle_senders_pause_between_refused_logins_and_come_back(logins):
         logins.change("first")
         for app in apps:
             app.send_task("hold", idempotency_key="a" if "results" in app.url else None)
+
+
+def test_a_sender_that_has_never_logged_in_pauses_too(logins):
+    kinds = {"postgresql": 0, "rabbitmq": 1, "redis store": 2}
+    for kind, server in kinds.items():
+        head, _, tail = logins.urls[kind].rpartition(":first@")
+        began = time.monotonic()
+        with leveret.App(f"{head}:old@{tail}") as app:
+            for _ in range(30):
+                with pytest.raises(leveret.BrokerUnavailable, match="password"):
+                    app.send_task("hold")
+        until(lambda server=server: logins.refusals()[server] >= 3, "the server has logged the logins")
+        assert logins.refusals()[server] <= 3 + (time.monotonic() - began) / 1.6
+        with leveret.App(logins.urls[kind]) as app:
+            app.send_task("hold")
+
+
+@pytest.mark.nightly("waits 30 s for the probe")
+def test_livez_fails_if_only_the_connections_of_jobs_are_refused(logins, tmp_path):
+    (tmp_path / "tasks.py").write_text(TASKS)
+    url, port = logins.urls["postgresql"], free_port()
+    words, environment = ["tasks:app", "--health", f"127.0.0.1:{port}"], {**os.environ, "LEVERET_URL": url}
+    with leveret.App(url) as app, Worker(*words, cwd=tmp_path, environment=environment):
+        until(app.workers, "both have logged in")
+        logins.postgres.sql(f"ALTER ROLE {logins.user} PASSWORD 'second'")
+        with pytest.raises(leveret.JobFailed, match="password"):
+            app.send_task("forward", queue="default").result(PATIENCE)
+        until(lambda: not passes(port, "/readyz"), "the worker knows")
+        assert passes(port, "/livez")
+        until(lambda: not passes(port, "/livez"), "it asks for a restart")
 
 
 @pytest.mark.nightly("waits 30 s for the probe, and 20 s for the next login")

@@ -149,6 +149,7 @@ void driver::connect() {
   if (!lost_process_.empty()) db.end_process(lost_process_);
   lost_process_.clear();
   refusals_ = 0;
+  record_login(at_.shown);
   if (limits_.warn) warn_of_server(db, at_, is_first, loop_, limits_);
   const std::lock_guard lock(mutex_);
   broker_ = {db.database(), db.server()};
@@ -173,6 +174,10 @@ void driver::connect_first(store_need need) {
       session_.reset();
       const bool can_wait = need == store_need::later && (is_transient(cause) || cause == login_cause::unreachable);
       if (is_full(why) || can_wait) return set_health(health_state::connecting, cannot_connect(at_, why));
+      if (cause == login_cause::password) {
+        if (has_fixed_password(at_)) record_refusal(at_.shown);
+        throw login_refused_error(cannot_connect(at_, why));
+      }
       if (!is_transient(cause)) throw broker_unavailable(cannot_connect(at_, why));
       const bool is_coming =
           why.find("57P03: ") != std::string::npos || why.find("the database system is") != std::string::npos;
@@ -211,6 +216,7 @@ void driver::on_lost(const std::string& why, bool is_refused) {
   session_.reset();
   if (is_refused) {
     if (refusals_ == 0) warn_of_refusal(loop_, limits_, why);
+    if (has_fixed_password(at_)) record_refusal(at_.shown);
     connect_at_ = now() + refusal_backoff(refusals_++, limits_);
     const std::lock_guard lock(mutex_);
     health_ = {health_state::connecting, why, false, has_fixed_password(at_)};

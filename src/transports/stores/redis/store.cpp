@@ -48,7 +48,9 @@ class redis_store final : public backend, parts::result_store {
     const auto [why, cause] = attempt.get();  // the attempt itself has a timeout
     if (why.empty() || (need == store_need::later && cause == loss::outage)) return;
     close(loop_.now());
-    throw broker_unavailable("cannot connect to the results store " + where_ + ": " + why);
+    const std::string text = "cannot connect to the results store " + where_ + ": " + why;
+    if (cause == loss::password) throw login_refused_error(text);
+    throw broker_unavailable(text);
   }
 
   parts::result_store* results() override { return this; }
@@ -197,6 +199,7 @@ class redis_store final : public backend, parts::result_store {
       reactor_.cancel(timer_);
       up_ = true;
       failures_ = refusals_ = 0;
+      record_login(where_);
       detail_.clear();
       update_health();
       tell_first({});
@@ -213,6 +216,7 @@ class redis_store final : public backend, parts::result_store {
     up_ = false;
     detail_ = why;
     cause_ = connection_->cause();
+    if (cause_ == loss::password) record_refusal(where_);
     if (cause_ == loss::password && refusals_ == 0 && first_done_) warn_of_refusal(loop_, limits_, where_ + ": " + why);
     // Destroyed later, because one of its functions may have called this one.
     reactor_.at_round_end([old = std::move(connection_)] {});
