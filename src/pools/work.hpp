@@ -56,6 +56,8 @@ class work {
   virtual void stop_starting() = 0;
   /// The worker is about to stop. Stops starting lines, unless the message can only continue as a whole.
   virtual void wind_down() { stop_starting(); }
+  /// As stop_starting, but an ordered message goes on if one of its lines is running.
+  virtual void stop_waiting() { stop_starting(); }
   /// Takes the running lines away from their threads, and drops their outcomes. Adds them to `unstarted()`. Includes
   /// stop_starting. Ends the work.
   virtual void abandon_running() = 0;

@@ -6,6 +6,7 @@
 #include <unordered_set>
 #include <utility>
 
+#include "codec/json_fields.hpp"
 #include "codec/progressed.hpp"
 #include "codec/record_lines.hpp"
 #include "codec/scanner.hpp"
@@ -54,7 +55,23 @@ result_wish wish_of(const work& w) {
   return w.wants_results() ? result_wish::notice : result_wish::none;
 }
 
+/// When a worker returned the message's jobs after their wait for a call. A retry is due later, and waits again.
+constexpr const char* kHeaderWaited = "x-leveret-waited";
+
+bool has_waited(const message& m) {
+  const std::string* const time = m.find_header(kHeaderWaited);
+  return time != nullptr && json::number_of<unix_ms>(*time) >= m.due;
+}
+
 }  // namespace
+
+void mark_as_waited(std::vector<message>& returned, unix_ms now) {
+  const auto is_older = [](const header& h) { return h.name == kHeaderWaited; };
+  for (message& m : returned) {
+    m.headers.erase(std::remove_if(m.headers.begin(), m.headers.end(), is_older), m.headers.end());
+    m.headers.push_back({kHeaderWaited, std::to_string(now)});
+  }
+}
 
 batch_collector::batch_collector(tracker_context& context, consumed_queues& queues, const held_deliveries& held)
     : c_(context), queues_(queues), held_(held) {
@@ -97,7 +114,7 @@ std::vector<std::uint32_t> batch_collector::sharing_lines(consumed_queue& queue,
       if (task == nullptr || !task->batch || (job->retry_count > 0 && runs_alone(line))) continue;
       sharing.push_back(i);
       room = std::max(room, room_of(*task));
-      wait = std::max(wait, batch_of(*task).wait);
+      if (!has_waited(m)) wait = std::max(wait, batch_of(*task).wait);
     }
   }
   const loop::clock::time_point now = c_.events.now();
@@ -151,7 +168,7 @@ std::shared_ptr<work> batch_collector::collect(delivery d, work::ended on_ended)
     const task_batch& batch = batch_of(*place.task);
     if (!batch.group_by.name.empty()) place.group += batch.group_by.text_of(w->line(line), job.foreign);
     place.number = ++last_number_;
-    add({w, line, now + batch.wait});
+    add({w, line, has_waited(m) ? now : now + batch.wait});
   }
   call_soon();
   watch_windows();

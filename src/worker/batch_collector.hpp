@@ -21,6 +21,9 @@
 
 namespace leveret::core {
 
+/// Marks messages whose jobs have waited for their call here, so that the next worker calls them without a wait.
+void mark_as_waited(std::vector<message>& returned, unix_ms now);
+
 class batch_collector {
  public:
   /// Warns of limits that keep calls from filling.

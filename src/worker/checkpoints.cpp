@@ -7,6 +7,7 @@
 
 #include "settling/job_records.hpp"
 #include "settling/redelivery.hpp"
+#include "worker/batch_collector.hpp"
 
 namespace leveret::core {
 namespace {
@@ -124,6 +125,7 @@ bool checkpoints::settle_ended(held_delivery& a, bool gives_away) {
   pending_settlement p{plan_part(w, ended, c_.settings.settling, c_.events.wall(), c_.random, c_.returner,
                                  gives_away ? jobs_per_part(a) : 0, a.steps),
                        a.queue, m.id};
+  if (a.has_waited) mark_as_waited(p.plan.what.publish, c_.events.wall());
   a.kept = std::move(kept);
   message rest = with_only(m, a.kept, c_.returner);
   // The rest returns to its queue only if this worker is lost, and then as a message without earlier returns.

@@ -105,6 +105,7 @@ struct held_delivery {
   std::size_t origin = 0;                  ///< see `lost_deliveries::origin_of`
   bool collected = false;                  ///< its jobs share calls of batch tasks
   std::chrono::milliseconds batch_wait{};  ///< the longest `wait` of these tasks
+  bool has_waited = false;                 ///< they return to their queue after that wait: see `mark_as_waited`
 
   hold_state hold = hold_state::held;
   unstarted_jobs unstarted = unstarted_jobs::stay;

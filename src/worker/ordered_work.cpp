@@ -97,8 +97,11 @@ void ordered_work::stop_starting() {
 }
 
 void ordered_work::wind_down() {
-  const auto line = current_;
-  if (next_ == 0 && line) line->stop_starting();
+  if (next_ == 0) stop_waiting();
+}
+
+void ordered_work::stop_waiting() {
+  if (const auto line = current_) line->stop_starting();
 }
 
 void ordered_work::abandon_running() {

@@ -25,6 +25,7 @@ class ordered_work final : public work, public std::enable_shared_from_this<orde
   [[nodiscard]] bool has_unstarted() const noexcept override;
   void stop_starting() override;
   void wind_down() override;
+  void stop_waiting() override;
   void abandon_running() override;
 
   [[nodiscard]] std::vector<result_chunk> take_results() override;

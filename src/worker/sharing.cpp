@@ -6,6 +6,7 @@
 
 #include "message/crashes.hpp"
 #include "worker/ready_queues.hpp"
+#include "worker/worker_report.hpp"
 
 namespace leveret::core {
 
@@ -79,7 +80,11 @@ void sharing::tick_threads() {
   }
   waiting_queues waiting;
   for (const auto& [token, a] : held_) {
-    if (is_overdue(a)) waiting[a.queue] = true;
+    if (is_overdue(a) && a.queue->ordered && c_.can.pushes_messages) {
+      leave_ordered();
+    } else if (is_overdue(a)) {
+      waiting[a.queue] = true;
+    }
     if (!a.starts_jobs() || a.queue->ordered || !a.running->has_unstarted()) continue;
     again = true;
     // If the queue is throttled, messages that have just arrived are returned too.
@@ -95,21 +100,42 @@ void sharing::tick_threads() {
 
 bool sharing::is_overdue(const held_delivery& a) const {
   const loop::clock::time_point now = c_.events.now();
-  const std::chrono::milliseconds limit = c_.can.delivery_timeout ? c_.settings.most_waiting : c_.settings.long_job;
-  if (!a.starts_jobs() || now - a.since < limit) return false;
+  if (!a.starts_jobs()) return false;
   const work& w = *a.running;
-  // An ordered message cannot be split, and a broker that pushes would send it here again.
-  if (a.queue->ordered && (c_.can.pushes_messages || w.started())) return false;
+  if (a.queue->ordered) {
+    if (now - moved_ < c_.settings.long_job || !w.has_unstarted() || !w.running_lines(1).empty()) return false;
+    // It returns as it is stored. So no finished job may be in it, and the return must not count as a job's begin.
+    if (w.started()) return a.checkpoint == checkpoint_state::stored && a.kept.size() == w.unended().size();
+    return c_.can.replaces_in_place || !starts_once(w.what().msg);
+  }
+  const std::chrono::milliseconds limit = c_.can.delivery_timeout ? c_.settings.most_waiting : c_.settings.long_job;
+  if (now - a.since < limit) return false;
   if (w.has_unstarted()) return c_.can.delivery_timeout || now - moved_ >= limit;
-  // The wait for a call begins again in the next worker, so leaving earlier could delay these jobs forever.
-  return a.collected && now - std::max(a.since, moved_) >= std::max(limit, a.batch_wait) &&
+  return a.collected && now - a.since >= a.batch_wait && now - moved_ >= limit &&
          w.unended().size() > w.running_lines(w.lines()).size();
+}
+
+// The broker chooses the next consumer, and counts each return. Without a free worker the messages stay, because they
+// get the next thread here, and might go from one busy worker to the next.
+void sharing::leave_ordered() {
+  if (c_.events.now() < next_reports_) return;
+  next_reports_ = loop::clock::time_point::max();
+  c_.broker.control().known(kReportWorker, "", [this](const std::vector<report>& workers, const maybe_failure&) {
+    next_reports_ = c_.events.now() + c_.settings.ask_again;
+    std::set<std::string> served;
+    for (const report& each : workers) served.merge(queues_served_if(each.body, kHasFreeThread));
+    for (const auto& queue : queues_.all()) {
+      if (c_.stopping || !queue->ordered) continue;
+      if (served.count(all_ordered(std::string(unordered_queue(queue->name)))) != 0) share(*queue, false);
+    }
+  });
 }
 
 std::vector<delivery_token> sharing::waiting_in(const consumed_queue& queue) const {
   std::vector<delivery_token> tokens;
   for (const auto& [token, a] : held_) {
-    if (a.queue == &queue && a.starts_jobs() && (a.running->has_unstarted() || is_overdue(a))) tokens.push_back(token);
+    if (a.queue != &queue || !a.starts_jobs()) continue;
+    if ((!queue.ordered && a.running->has_unstarted()) || is_overdue(a)) tokens.push_back(token);
   }
   // RabbitMQ puts each released message in front.
   std::sort(tokens.rbegin(), tokens.rend());
@@ -294,8 +320,10 @@ void sharing::share_if_none_waits(consumed_queue& queue, std::size_t next) {
 }
 
 void sharing::share(consumed_queue& queue, bool republish) {
-  const std::vector<delivery_token> tokens = waiting_in(queue);
+  std::vector<delivery_token> tokens = waiting_in(queue);
   if (tokens.empty()) return;
+  const delivery_token last = tokens.front();
+  if (republish) std::reverse(tokens.begin(), tokens.end());
   std::uint32_t running = 0;
   for (const auto& [token, a] : held_) {
     if (a.queue != &queue || !a.starts_jobs() || !a.running->started()) continue;
@@ -314,7 +342,14 @@ void sharing::share(consumed_queue& queue, bool republish) {
   queues_.resize(queue);
   c_.log.log(LEVERET_DEBUG, "messages_shared", {},
              std::to_string(tokens.size()) + " of " + queue.name + ", for workers that have a free thread");
-  for (const delivery_token token : tokens) give_back_unstarted_(token, republish);
+  for (const delivery_token token : tokens) {
+    const held_delivery& a = held_.at(token);
+    // Of many parts only the first keeps its place, so later messages would overtake the others. A message that has
+    // just come is split all the same, because the workers that are free would otherwise get it one after another.
+    const bool stays_whole = c_.can.replaces_in_place && token != last && a.running->started() &&
+                             c_.events.now() - a.since >= c_.settings.long_job;
+    queue.ordered ? a.running->stop_waiting() : give_back_unstarted_(token, republish && !stays_whole);
+  }
 }
 
 // Keeps few jobs that may start only once waiting in this worker, if the broker cannot mark the ones that have begun:

@@ -64,6 +64,8 @@ class sharing {
   /// The deliveries of a queue with jobs that could go to other workers, starting with the last one.
   [[nodiscard]] std::vector<delivery_token> waiting_in(const consumed_queue& queue) const;
   void return_surplus(consumed_queue& queue);
+  /// For a broker that pushes messages: leaves the ordered queues whose messages are overdue, if a worker is free.
+  void leave_ordered();
   void swap_waiting(consumed_queue& queue);
   /// Returns its messages, unless lower-priority ones are waiting in one of the queues, starting at `next`.
   void share_if_none_waits(consumed_queue& queue, std::size_t next);
@@ -76,9 +78,10 @@ class sharing {
   const held_deliveries& held_;
   const giving_back give_back_unstarted_;
   bool threads_timer_ = false;
-  std::uint64_t ran_ = 0;            ///< `running_now` at the last check
-  loop::clock::time_point moved_{};  ///< the last check at which a thread was free or had another job
-  std::size_t throttled_ = 0;        ///< queues
+  std::uint64_t ran_ = 0;                   ///< `running_now` at the last check
+  loop::clock::time_point moved_{};         ///< the last check at which a thread was free or had another job
+  loop::clock::time_point next_reports_{};  ///< when `leave_ordered` may read the workers' reports again
+  std::size_t throttled_ = 0;               ///< queues
   bool giving_turns_ = false;
 };
 

@@ -34,7 +34,7 @@ void store_watch::check() {
 void store_watch::decide(const std::vector<report>& workers) {
   std::set<std::string> served;
   for (const report& each : workers) {
-    if (each.id != report_id_) served.merge(queues_served_with_store(each.body));
+    if (each.id != report_id_) served.merge(queues_served_if(each.body, kHasStore));
   }
   set_yielded(std::move(served));
 }

@@ -242,6 +242,7 @@ void tracker::settle(held_delivery& a) {
       ran,
       a.since};
   checkpoints_.add_records(p.plan.what, a);
+  if (a.has_waited) mark_as_waited(p.plan.what.publish, now);
   if (p.plan.unknown_task) ask_for_tasks();
   if (p.plan.known_elsewhere) queues_.pass_turn(*a.queue);
   settler_.settle(std::move(p));
@@ -300,16 +301,20 @@ void tracker::on_paused(consumed_queue& queue) {
 void tracker::give_back_unstarted(held_delivery& a, bool republish) {
   if (a.queue->ordered) return a.running->wind_down();
   a.unstarted = republish ? unstarted_jobs::republished : unstarted_jobs::released;
+  // A short wait is not worth writing the message again. A worker that yields its queue could not store it.
+  a.has_waited =
+      a.batch_wait > c_.settings.long_job && c_.events.now() - a.since >= a.batch_wait && !queues_.is_yielded(*a.queue);
   checkpoints_.split(a);
 }
 
 void tracker::give_back_whole(const held_delivery& a) {
   delivery d = a.running->what();
   d.token = a.running->token();
-  if (!a.marked) return give_back(*a.queue, d, a.unstarted == unstarted_jobs::republished);
-  // Its job has not begun after all, so it continues without the mark.
-  if (c_.can.is_database) return settler_.settle({plan_pass_on(d), a.queue});
-  settler_.move_on(*a.queue, d, plan_return_as_new(d, c_.events.wall(), c_.random, c_.returner));
+  if (!a.marked && !a.has_waited) return give_back(*a.queue, d, a.unstarted == unstarted_jobs::republished);
+  // A job with the mark of its begin has not begun after all, so it continues without that mark.
+  planned plan = c_.can.is_database ? plan_pass_on(d) : plan_return_as_new(d, c_.events.wall(), c_.random, c_.returner);
+  if (a.has_waited) mark_as_waited(plan.what.publish, c_.events.wall());
+  c_.can.is_database ? settler_.settle({std::move(plan), a.queue}) : settler_.move_on(*a.queue, d, std::move(plan));
 }
 
 void tracker::give_back(consumed_queue& queue, const delivery& d, bool republish) {

@@ -169,6 +169,7 @@ struct worker::state {
     f.held = reported = decisions->held();
     f.marks_begins = broker->behaviour().has_checkpoints && !broker->behaviour().is_database;
     f.has_store = has_reported_store = store->has_store();
+    f.has_free_thread = handlers->has_free_thread();
     f.measures = measured.json(handlers->times(), std::exchange(last_report, events.wall()));
     return f;
   }

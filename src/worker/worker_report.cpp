@@ -31,23 +31,19 @@ std::string worker_report(const worker_facts& facts) {
     (void)out.key(key);
     out.uinteger(value);
   };
+  const auto flag = [&out](const char* key, bool is_set) {
+    if (is_set && out.key(key)) out.raw_trusted("true");
+  };
   out.begin_object();
   text("name", facts.name);
   text("host", host_name());
   number("pid", static_cast<std::uint64_t>(getpid()));
   text("version", LEVERET_VERSION);
-  (void)out.key("gates");  // older workers apply no limits, and do not count the ends of children
-  out.raw_trusted("true");
-  (void)out.key("stacks");  // older workers do not answer requests for stacks
-  out.raw_trusted("true");
-  if (facts.marks_begins) {
-    (void)out.key("begins");
-    out.raw_trusted("true");
-  }
-  if (facts.has_store) {
-    (void)out.key("store");
-    out.raw_trusted("true");
-  }
+  flag("gates", true);   // older workers apply no limits, and do not count the ends of children
+  flag("stacks", true);  // older workers do not answer requests for stacks
+  flag("begins", facts.marks_begins);
+  flag(kHasStore, facts.has_store);
+  flag(kHasFreeThread, facts.has_free_thread);
   text("state", facts.stopped ? "stopped" : facts.stopping ? "stopping" : "running");
   (void)out.key("queues");
   out.begin_array();
@@ -109,9 +105,9 @@ std::optional<std::string> tasks_of_live_worker(std::string_view report) {
   return tasks;
 }
 
-std::set<std::string> queues_served_with_store(std::string_view report) {
+std::set<std::string> queues_served_if(std::string_view report, std::string_view member) {
   std::set<std::string> queues;
-  if (member_of(report, "store") != "true" || member_of(report, "state") != R"("running")") return queues;
+  if (member_of(report, member) != "true" || member_of(report, "state") != R"("running")") return queues;
   for (json::element_scanner each(member_of(report, "queues")); each.next();) {
     if (std::string name; json::unescape(each.raw_value(), name)) queues.insert(std::move(name));
   }

@@ -51,9 +51,10 @@ struct worker_facts {
   tally counts;
   std::vector<running_job> running;
   std::vector<held_jobs> held;
-  bool marks_begins = false;               ///< on a broker where other workers may not (message/crashes.hpp)
-  std::string measures;                    ///< JSON
-  bool has_store = false;                  ///< see store_watch.hpp
+  bool marks_begins = false;  ///< on a broker where other workers may not (message/crashes.hpp)
+  std::string measures;       ///< JSON
+  bool has_store = false;     ///< see store_watch.hpp
+  bool has_free_thread = false;
   std::vector<std::string> former_queues;  ///< it reads these too (former_queues.hpp)
 };
 
@@ -61,8 +62,11 @@ struct worker_facts {
 [[nodiscard]] std::string worker_report(const worker_facts& facts);
 /// The `tasks` of such a report. Nullopt if its worker has stopped, or if it has no such member.
 [[nodiscard]] std::optional<std::string> tasks_of_live_worker(std::string_view report);
-/// The `queues` of such a report. None if its worker stops, or has no working store next to its broker.
-[[nodiscard]] std::set<std::string> queues_served_with_store(std::string_view report);
+/// Members of such a report that are true or missing.
+inline constexpr const char* kHasStore = "store";
+inline constexpr const char* kHasFreeThread = "free";
+/// The `queues` of such a report. None if its worker stops, or the report lacks that member.
+[[nodiscard]] std::set<std::string> queues_served_if(std::string_view report, std::string_view member);
 
 /// The value of a `kStackAnswerFact`, a JSON object. `stack` is what `handler_context::stack_of` has returned.
 [[nodiscard]] std::string stack_answer(const std::string& worker, const std::optional<std::string>& stack);

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import time
 from contextlib import contextmanager
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import TYPE_CHECKING
 
 import pika
@@ -13,7 +13,7 @@ import pika
 from faults.application import Site, note_sending
 from faults.ledger import LONG
 from faults.plan import QUEUES, RETRIES, Job, plan_targets
-from faults.progress import PULSE, RECOVERY, allowed, late_jobs
+from faults.progress import IN_TURN, PULSE, RECOVERY, allowed, late_jobs
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 WINDOW = 70
 """More messages than a worker prefetches."""
+ORDERED_QUEUES = 16
 SILENT_STORE = 15.0
 """Seconds after which a worker gives up a store that does not answer."""
 PATIENCE = 150.0
@@ -96,6 +97,9 @@ def run_long_job(day: RealDay, chance: Random) -> None:
         day.send(_plain(day, queue, WINDOW))
         day.send(backlog)
     _await_starts(day, backlog if "rabbitmq" in day.plan.has else backlog[: WINDOW // 2])
+    if "order" in day.plan.features:  # the worker with the long jobs has the turn of some keys
+        ordered = _plain(day, QUEUES[0], ORDERED_QUEUES, "order", IN_TURN)
+        _send_and_await(day, [replace(job, options=job.options | {"key": job.name}) for job in ordered])
     (day.folder / LONG).unlink()
     day.held_up = None
 

@@ -26,6 +26,8 @@ AFTER_A_KILL = 10.0
 """Seconds that a message in quarantine may wait to run alone."""
 _NOT_READY = {"order", "limit", "digest"}
 """Features of jobs that wait for more than a thread."""
+IN_TURN = "in turn"
+"""The feature of an ordered job that is ready once no other ordered job runs, because no worker is cut off."""
 
 
 def allowed(slack: float) -> float:
@@ -50,6 +52,10 @@ def _pulses(story: Story) -> list[Entry]:
 def _ready_times(life: Life) -> Iterator[tuple[float, float]]:
     """Yield from when to when a job was ready: before its first run, and before each retry that took place."""
     options = life.planned.options
+    if IN_TURN in life.planned.features:
+        began = min((run.began for run in life.runs), default=math.inf)
+        ordered = (each for each in life.story.lives.values() if "order" in each.planned.features)
+        yield max([life.accepted, *(run.left for each in ordered for run in each.runs if run.began < began)]), began
     if _NOT_READY & {*life.planned.features} or "task" in options:  # deploy_rules.py has the tasks that change
         return
     gone = [life.planned.time + options.get("expires", math.inf), *(each.time for each in life.actions)]

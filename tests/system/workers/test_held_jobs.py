@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import threading
+import time
 from collections import Counter
 from types import SimpleNamespace
 
 import leveret
 import pytest
+from leveret._admin.workers import workers
+from leveret._tasks.publishing import connection_of
 from support.processes import PATIENCE, Broker, until
 
 pytestmark = pytest.mark.long("waits behind long jobs")
@@ -25,7 +28,7 @@ class Site:
         self.over = threading.Event()
         self.tasks = self._declare("sender")
 
-    def _declare(self, worker: str) -> SimpleNamespace:
+    def _declare(self, worker: str, digest_wait: float = 600) -> SimpleNamespace:
         app, queue = self.running.enter_context(leveret.App(self.broker.url)), self.broker.queue
 
         def run(name: object, seconds: float) -> None:
@@ -39,12 +42,17 @@ class Site:
             app=app,
             work=app.task(name="work", queue=queue)(run),
             pair=app.batch_task(name="pair", queue=queue, size=2, wait=0.1)(call),
-            digest=app.batch_task(name="digest", queue=queue, size=2, wait=600, group_by="user")(call),
+            digest=app.batch_task(name="digest", queue=queue, size=2, wait=digest_wait, group_by="user")(call),
             ordered=app.task(name="ordered", queue=queue, ordered=True, key="name")(run),
+            chat=app.task(name="chat", queue=queue, ordered=True, key=lambda *_: "chat")(run),
         )
 
-    def add_worker(self, name: str) -> None:
-        self.running.enter_context(self._declare(name).app.worker(threads=1))
+    def add_worker(self, name: str, threads: int = 1, **settings: float) -> leveret.Worker:
+        return self.running.enter_context(self._declare(name, **settings).app.worker(threads=threads))
+
+    def prefetched(self) -> int:
+        reports = workers(connection_of(self.tasks.app).client())
+        return sum(queue.waiting for report in reports for queue in report.held)
 
     def names(self) -> list[object]:
         return [name for _, name in self.started]
@@ -102,8 +110,7 @@ def test_jobs_from_the_store_of_rabbitmq_return_in_front_of_its_backlog(node, tm
             # The store has the delayed jobs.
             site.tasks.work.options(delay=2).send_many([("long", 600), (0, 0), (1, 0)])
             site.tasks.work.options(delay=2).send(2, 0)
-            for _ in range(2):  # more than both workers prefetch
-                site.send_backlog(delay=2)
+            site.send_backlog(delay=2)
             site.check_that_another_worker_starts([0, 1, 2])
         finally:
             site.over.set()
@@ -136,10 +143,81 @@ def test_a_call_and_an_ordered_job_leave_a_long_job(site: Site) -> None:
     site.tasks.pair.send({"user": "first"}).result(PATIENCE)
     site.tasks.work.send("long", 600)
     until(lambda: "long" in site.names(), "the long job starts")
-    jobs = [site.tasks.pair.send({"user": 1}), site.tasks.ordered.send(2, 0)]
-    until(lambda: all(job.state() == "running" for job in jobs), "the worker has prefetched both")
+    site.tasks.pair.send({"user": 1})
+    site.tasks.ordered.send(2, 0)
+    until(lambda: site.prefetched() == 2, "the worker has prefetched both")
     site.add_worker("other")
     until(lambda: {("other", 1), ("other", 2)} <= set(site.started), "the other worker runs both")
+
+
+@DATABASES
+def test_the_rest_of_a_message_stays_in_front_of_the_messages_that_return_with_it(site: Site) -> None:
+    site.tasks.work.send_many([("long", 600), ("long", 600), (0, 0), (1, 0), (2, 0)])
+    site.tasks.work.send(3, 0)
+    site.add_worker("stuck", threads=2)
+    until(lambda: site.prefetched() == 4, "the worker has both messages")
+    overdue = time.monotonic() + 2
+    until(lambda: time.monotonic() > overdue, "the jobs have waited for long")
+    site.add_worker("other")
+    until(lambda: len(site.started) == 6, "all jobs start")
+    assert site.names()[2:] == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize("broker", ["rabbitmq"], indirect=True)
+def test_jobs_that_go_to_a_free_worker_keep_their_order(site: Site) -> None:
+    for job in [("long", 600)] + [(n, 0) for n in range(20)]:
+        site.tasks.work.send(*job)
+    site.check_that_another_worker_starts([*range(20)])
+    assert site.names() == ["long", *range(20)]
+
+
+@pytest.mark.parametrize("broker", ["rabbitmq"], indirect=True)
+def test_ordered_jobs_leave_a_long_job_in_their_order_and_its_worker_takes_them_again_later(site: Site) -> None:
+    site.add_worker("stuck")
+    site.tasks.chat.send(0, 0).result(PATIENCE)
+    site.tasks.work.send("long", 600)
+    until(lambda: "long" in site.names(), "the long job starts")
+    jobs = [site.tasks.chat.send(number, 0) for number in range(1, 6)]
+    other = site.add_worker("other")
+    jobs[-1].result(PATIENCE)
+    assert site.started[2:] == [("other", number) for number in range(1, 6)]
+    other.stop()
+    site.over.set()
+    site.tasks.chat.send(6, 0).result(PATIENCE)
+    assert site.started[7:] == [("stuck", 6)]
+
+
+@pytest.mark.parametrize("store", ["", "sqlite"], ids=["sqlite", "rabbitmq with a store"])
+def test_the_rest_of_an_ordered_message_leaves_a_long_job(request, store: str, tmp_path) -> None:
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    if store:
+        url = f"{request.getfixturevalue('node').add_vhost('ordered-rest')}?results={url}"
+    with contextlib.ExitStack() as running:
+        site = Site(Broker(url, "jobs", tmp_path), running)
+        try:
+            site.tasks.chat.send_many((number, 0.05) for number in range(100))
+            site.add_worker("stuck")
+            until(lambda: 8 in site.names(), "a large message has begun")
+            site.tasks.work.send("long", 600)
+            until(lambda: "long" in site.names(), "the long job starts between two ordered ones")
+            site.add_worker("other")
+            until(lambda: 99 in site.names(), "the last ordered job starts")
+            assert [name for name in site.names() if name != "long"] == [*range(100)]
+        finally:
+            site.over.set()
+
+
+@pytest.mark.parametrize("broker", ["sqlite"], indirect=True)
+@pytest.mark.parametrize("users", [[1], [1, 2, 3]], ids=["one job", "send_many"])
+def test_jobs_that_have_waited_for_their_call_do_not_wait_again_in_the_next_worker(site: Site, users) -> None:
+    site.add_worker("stuck", digest_wait=3)
+    site.tasks.pair.send({"user": "first"}).result(PATIENCE)
+    site.tasks.work.send("long", 600)
+    until(lambda: "long" in site.names(), "the long job starts")
+    site.tasks.digest.send_many([({"user": user},) for user in users])
+    until(lambda: site.prefetched() == len(users), "the worker has them")
+    site.add_worker("other")
+    until(lambda: {("other", user) for user in users} <= set(site.started), "the other worker calls them")
 
 
 @pytest.mark.parametrize(("users", "text"), [(200, ""), (50, "x" * 800_000)], ids=["messages", "bytes"])

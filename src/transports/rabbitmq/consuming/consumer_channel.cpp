@@ -86,6 +86,10 @@ bool consumer_channel::release(std::uint64_t tag) {
     end_leaving(true);
     return false;
   }
+  if (is_.leaving && sub_->is_away()) {
+    sub_->lose(shared_from_this(), 0, {});
+    return false;
+  }
   if (std::exchange(is_.leaving, false)) {
     sub_->give_up_renewal(false);
     end_leaving(false);

@@ -7,14 +7,15 @@
 /// must end is cancelled anyway, when the queue is empty. The waiting acknowledgements follow the cancel.
 ///
 /// The broker sends an ordered queue to one consumer at a time, one message at a time, and to the next consumer when
-/// that one is gone. When a consumer is cancelled or its channel is closed, the next consumer immediately gets the
-/// following message, and perhaps the unsettled message after it. When the connection ends, in whatever way, the
-/// unsettled message returns first. (Tried with RabbitMQ 3.10.8: the order was wrong for 20 of 20 closed channels, and
-/// for none of 32 connections.) So:
+/// that one is gone. When a consumer is cancelled, the next consumer immediately gets the following message, and
+/// perhaps the unsettled message after it. When its channel or connection ends without a cancel, the unsettled message
+/// returns first. (Tried with RabbitMQ 3.10.8: the order was wrong after 20 of 20 cancels, and after none of 20 closed
+/// channels and 32 connections.) So:
 /// - A consumer that moves to other queues (`rebalance`) leaves when a message is settled but not acknowledged: it
 ///   sends the cancel first, and then the acknowledgement. With a prefetch of 1, no other message can be on its way.
 /// - A consumer that stops does the same if it has a message. It delivers no later messages. They return with the
 ///   connection, unless the queue was only paused: then the next subscription takes the consumer over (`come_back`).
+/// - A consumer without a window closes its channel when its message is released, and starts again with a new window.
 #pragma once
 
 #include <functional>
@@ -69,7 +70,7 @@ class consumer_channel final : public channel_events, public std::enable_shared_
   void on_closed(std::uint16_t code, const std::string& text) override;
 
   void finish(std::uint64_t tag, small_function<void(bool)> then);
-  /// Returns false if the message stays here until the connection ends.
+  /// Returns false if the message returns with the end of the channel or the connection.
   [[nodiscard]] bool release(std::uint64_t tag);
   /// While it is holding or quieting: calls `release_now` when `count` deliveries may be returned.
   void release_later(std::size_t count, std::function<void()> release_now);

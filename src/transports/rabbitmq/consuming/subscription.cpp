@@ -75,7 +75,7 @@ void subscription::retry_later(const std::string& problem) {
 
 void subscription::consume() {
   connection* const c = context_.broker.up();
-  if (c == nullptr) return;  // it is started again with the next connection
+  if (c == nullptr || is_away()) return;  // it is started again with the next connection, or window
   if (is_.ordered && come_back()) return;
   const auto ch = std::make_shared<consumer_channel>(context_, shared_from_this());
   if (!ch->open(*c)) return retry_later(kNoChannel);
@@ -141,7 +141,9 @@ void subscription::arrived(const channel_ptr& from, incoming&& message) {
 }
 
 void subscription::resize(window w) {
+  const bool was_away = is_away();
   is_.w = w;
+  if (was_away && !is_away()) start();
   change_prefetch();
   out_.fill();
 }
@@ -192,7 +194,7 @@ void subscription::give_up_renewal(bool try_again) noexcept {
 }
 
 void subscription::watch(std::uint64_t round, std::size_t turns) {
-  if (is_.stopping || renewing_ || context_.broker.up() == nullptr) return;
+  if (is_.stopping || renewing_ || is_away() || context_.broker.up() == nullptr) return;
   const channel_ptr ch = current_;
   const auto heartbeat = context_.lim.heartbeat;
   if (!is_.problem.empty() && reactor::clock::now() >= warns_again_) {

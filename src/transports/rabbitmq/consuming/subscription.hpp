@@ -43,6 +43,8 @@ class subscription : public std::enable_shared_from_this<subscription> {
   [[nodiscard]] bool is_classic() const;
   [[nodiscard]] bool is_diverted() const noexcept { return instead_ != nullptr; }
   [[nodiscard]] bool is_renewing() const noexcept { return renewing_; }
+  /// Whether it leaves its ordered queue to other consumers, because it has no window.
+  [[nodiscard]] bool is_away() const noexcept { return is_.ordered && is_.w.messages == 0; }
   /// Whether the subscriber has a delivery of the current channel.
   [[nodiscard]] bool has_out() const { return !handed_.tokens_of(current_).empty(); }
   /// Whether its consumer must end even if a message may be on its way.

@@ -307,6 +307,8 @@ void sender::settle(std::vector<settlement> settlements, std::function<void(std:
     call->then({});
     return;
   }
+  // The consumer that is being cancelled would get a share of the returned jobs, and others would overtake these.
+  const auto waits_for_cancel = [](const message& m) { return m.due == 0 || starts_once(m); };
   for (std::size_t i = 0; i < settlements.size(); ++i) {
     ++settling_;
     settlement& s = settlements[i];
@@ -314,7 +316,7 @@ void sender::settle(std::vector<settlement> settlements, std::function<void(std:
       complete(*call, i, settle_status::fenced, "this worker no longer holds the message; its jobs may run again");
     } else if (s.final && s.publish.empty() && s.dead.empty() && s.results.empty() && s.notices.empty()) {
       acknowledge(call, i, s.token);
-    } else if (std::any_of(s.publish.begin(), s.publish.end(), [](const message& m) { return starts_once(m); })) {
+    } else if (std::any_of(s.publish.begin(), s.publish.end(), waits_for_cancel)) {
       const auto later = std::make_shared<settlement>(std::move(s));
       consumers_.after_cancel(later->token, [this, call, i, later] { settle_one(call, i, std::move(*later)); });
     } else {
