@@ -84,7 +84,7 @@ groups:
           / sum by (task) (increase(leveret_jobs_total[10m])) > 0.05
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the jobs of {{ $labels.task }} fail"
+          summary: "{{ $value | humanizePercentage }} of the finished jobs of {{ $labels.task }} are dead"
           description: "`leveret dead list --task {{ $labels.task }}` shows the errors."
 
       - alert: LeveretProcessesDie

@@ -278,8 +278,8 @@ class _Attempts(Middleware):
             yield
         except RetryAfter as asked:
             # The handler asks for a retry, which is not a failure. The exception that caused it may be one.
-            if asked.__cause__ is not None:
-                span.record_exception(asked.__cause__)
+            if (cause := asked.__cause__ if asked.__suppress_context__ else asked.__context__) is not None:
+                span.record_exception(cause)
             raise
         except BaseException as error:
             _fail(span, error)

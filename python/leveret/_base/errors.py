@@ -205,7 +205,9 @@ class RetryAfter(BaseException):
 
     def __str__(self) -> str:
         """Return what happens to the job."""
-        return f"run again after {self.delay}"
+        delay: Any = self.delay
+        seconds = delay.total_seconds() if hasattr(delay, "total_seconds") else delay
+        return f"run again after {seconds:.6g} s" if isinstance(seconds, (int, float)) else f"run again after {delay}"
 
 
 class Waiting(BaseException):

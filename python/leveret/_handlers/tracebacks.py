@@ -26,9 +26,9 @@ _LONGEST_NOTES = 1000
 
 
 def because(error: BaseException) -> str:
-    """Return an exception's text, followed by that of its cause."""
-    cause = error.__cause__
-    return str(error) if cause is None else f"{error}: {type(cause).__name__}: {cause}"
+    """Return an exception's text, followed by that of its cause, or of the exception in whose handler it was raised."""
+    cause = next(_behind(error), None)
+    return str(error) if cause is None else f"{error}: {headline(cause)}"
 
 
 def text_of(error: BaseException, note: str = "") -> str:

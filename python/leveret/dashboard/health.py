@@ -43,6 +43,8 @@ class Recent(NamedTuple):
     attempts_before: int
     """In the 50 minutes before those ten."""
     failed_before: int
+    waits: int = 0
+    """How many of all these attempts have ended with a wait, so that their jobs go on."""
 
 
 class Late(NamedTuple):
@@ -89,7 +91,7 @@ def health(  # noqa: PLR0913 - all that the page knows
         more = [f"There are {len(texts) - _SAID} more problems."] if len(texts) > _SAID else []
         job = {"job": hung.id} if hung else {}
         return {"level": "bad" if bad else "warning", "text": " ".join([*texts[:_SAID], *more]), **job}
-    ran = sum(each.attempts + each.attempts_before - each.failed - each.failed_before for each in recent)
+    ran = sum(each.attempts + each.attempts_before - each.failed - each.failed_before - each.waits for each in recent)
     failed = sum(each.failed + each.failed_before for each in recent)
     failures = f", {counted(failed, 'attempt')} failed" if failed else ""
     paused = [queue.name for queue in queues if queue.paused]

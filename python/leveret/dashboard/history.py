@@ -444,11 +444,13 @@ class History:
         return sorted(found, key=lambda each: (-each["count"], -each["last"]))
 
     def recent(self, now: int) -> list[Recent]:
-        """Return how many attempts of each task failed lately."""
-        lately, failed, attempts = now - 10 * _MINUTE, "dead + retried", "succeeded + dead + retried"
+        """Return how many attempts of each task failed lately. A run that ends with a wait is an attempt too."""
+        lately, failed, ends = now - 10 * _MINUTE, "dead + retried", "succeeded + dead + retried"
+        attempts = f"max({ends}, {' + '.join(_CLASSES)})"  # a call of a batch task is one run of many attempts
         rows = self._read(
             f"SELECT name.name, total({attempts}) FILTER (WHERE time > ?1), total({failed}) FILTER (WHERE time > ?1),"  # noqa: S608
-            f" total({attempts}) FILTER (WHERE time <= ?1), total({failed}) FILTER (WHERE time <= ?1)"
+            f" total({attempts}) FILTER (WHERE time <= ?1), total({failed}) FILTER (WHERE time <= ?1),"
+            f" total({attempts}) - total({ends})"
             " FROM task JOIN name ON name.id = task.name WHERE width = 1 AND time > ?2 GROUP BY task.name",
             lately,
             now - _HOUR,

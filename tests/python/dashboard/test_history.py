@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from leveret._admin.workers import WorkerReport
+from leveret.dashboard.health import health
 from leveret.dashboard.history import BOUNDS, SPANS, History, open_history, percentile
 
 if TYPE_CHECKING:
@@ -40,6 +41,24 @@ def opened():
     """Opens histories, and closes them after the test. Python 3.13 warns of an open one, in a later test."""
     with ExitStack() as stack:
         yield lambda path: stack.enter_context(closing(History(path)))
+
+
+@pytest.mark.parametrize(
+    ("runs", "text"),
+    [
+        (6, "Many attempts failed in the last ten minutes: resize 6 of 6."),
+        (20, "Many attempts failed in the last ten minutes: resize 6 of 20."),
+        (300, "All is well: 0 jobs succeeded in the last hour, 6 attempts failed, and 0 jobs are queued."),
+        (1, "Many attempts failed in the last ten minutes: resize 6 of 6."),  # one call of a batch task
+    ],
+)
+def test_runs_that_end_in_a_wait_count_as_attempts_that_did_not_fail(opened, runs: int, text: str) -> None:
+    history, worker = opened(None), report("a", NOON, NOON + 5000, 0, 6)
+    worker.measures["tasks"]["resize"]["run"] = classes(c3=runs)
+    history.add([worker], 0, now := NOON + 5000)
+    recent = history.recent(now)
+    found = health(queues=[], workers=[worker], recent=recent, late=[], now=now, stalls={}, awaited=(), limits={})
+    assert found["text"] == text
 
 
 def test_totals_stay_exact_through_missed_reports_restarts_and_workers_of_one_name(opened, tmp_path: Path) -> None:
