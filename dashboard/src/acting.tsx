@@ -69,7 +69,7 @@ export function RunNowDialog({ id, onClose }: JobDialogProps) {
 
 /** Answers the wait that was shown when it opened, and no later one. */
 export function AnswerDialog({ job, onClose }: { job: Job; onClose: () => void }) {
-  const [{ id, waits_for, parked_since }] = useState(job);
+  const [{ id, waits_for, parked_since, wants }] = useState(job);
   const [value, setValue] = useState("");
   const name = waits_for?.slice("answer:".length);
   const send = async (): Promise<void> => {
@@ -82,9 +82,17 @@ export function AnswerDialog({ job, onClose }: { job: Job; onClose: () => void }
         Answer, as JSON
         <input required value={value} spellcheck={false} autocapitalize="off" onInput={(event) => setValue(event.currentTarget.value)} />
       </label>
-      <p class="muted">
-        For example <code>true</code>, <code>17</code> or <code>"yes"</code>. The job fails if its handler asks for another type.
-      </p>
+      {wants && wants !== "any" && (
+        <p>
+          The job waits for <code>{wants}</code>
+          {wants.includes('"?:') && <span class="muted"> Fields with ? may be left out.</span>}
+        </p>
+      )}
+      {!wants?.startsWith("{") && (
+        <p class="muted">
+          Write values like <code>true</code>, <code>17</code> or <code>"yes"</code>.
+        </p>
+      )}
     </Dialog>
   );
 }

@@ -152,6 +152,8 @@ export interface Job {
   parent?: string;
   waits_for?: string;
   parked_since?: number | null;
+  /** The type of the answer for which it waits. */
+  wants?: string | null;
 }
 
 export interface Group {

@@ -35,6 +35,7 @@ function Why({ text }: { text: string }) {
 }
 
 const WHY: Readonly<Record<string, string>> = {
+  succeeded: "What still fails",
   dead: "Why it is dead",
   cancelled: "Why it did not finish",
   expired: "Why it did not run",

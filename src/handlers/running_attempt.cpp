@@ -105,7 +105,7 @@ void running_attempt::park(outcome_sink& sink, const job_wait& wait) const {
   parked.next_retry_count = retry_count;
   parked.id = who.id;
   parked.task = task;
-  parked.text = rewrite_line(line, who.id, retry_count, nullptr, task);
+  parked.text = rewrite_line(with_start(line, foreign ? 0 : started), who.id, retry_count, nullptr, task);
   parked.wait = wait;
   parked.wait.due = std::min({wait.due, expires_at.value_or(kNeverDue), kNeverDue - 1});
   faults::hit(faults::point::after_result);
@@ -231,11 +231,12 @@ void running_attempt::decide(outcome_sink& sink, leveret_outcome outcome, std::s
   retry.task = task;
   retry.holds = holds;
   const failed_attempt attempt{time.wall(), settings.worker, retry.error};
-  retry.text = rewrite_line(line, who.id, retry.next_retry_count, charged ? &attempt : nullptr, task);
+  retry.text = rewrite_line(with_start(line, foreign ? 0 : started), who.id, retry.next_retry_count,
+                            charged ? &attempt : nullptr, task);
   if (goes_alone) {
     retry.text = to_run_alone(std::move(retry.text));
   } else if (outcome == LEVERET_RETRY_AFTER && next && next->other_arguments) {
-    retry.text = with_arguments(retry.text, {next->args, next->kwargs, next->value_types});
+    retry.text = with_arguments_marked(line, with_arguments(retry.text, {next->args, next->kwargs, next->value_types}));
     if (retry.text.size() > kMaxLineBytes) {
       end_dead(sink, kReasonException,
                "cannot try again with other arguments: the job would have " + std::to_string(retry.text.size()) +

@@ -92,7 +92,8 @@ std::string without_lines(const result_chunk& record, std::string_view message_i
   std::string out;
   for (json::member_scanner head(json::take_line(rest)); head.next();) {
     has_own_line = has_own_line || head.key() == "running";
-    if (head.key() == "interrupted" && is_of_one && lines.count(record.first_line) != 0) continue;
+    const bool is_error = head.key() == "interrupted" || head.key() == "ended_error";
+    if (is_error && is_of_one && lines.count(record.first_line) != 0) continue;
     out.append(out.empty() ? "{" : ",").append(head.raw_key()).append(":").append(head.raw_value());
   }
   if (out.empty()) return record.data;

@@ -16,7 +16,7 @@ using chosen_lines = std::map<std::uint32_t, unix_ms>;
 
 /// The chunk with `{"line":n,"count":0,"state":"erased"}` in place of all that it says about these jobs.
 [[nodiscard]] std::string without_results(std::string_view results, const chosen_lines& lines);
-/// The record of `message_id` with empty lines in place of these jobs, and without the errors that interrupted them.
+/// The record of `message_id` with empty lines in place of these jobs, and without their errors in its head.
 [[nodiscard]] std::string without_lines(const result_chunk& record, std::string_view message_id,
                                         const chosen_lines& lines);
 

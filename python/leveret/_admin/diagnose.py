@@ -9,9 +9,11 @@ from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, NamedTuple
 
+from msgspec.structs import replace
+
 from leveret._admin.jobs import NEVER, Job, browse
 from leveret._admin.limits import LIMIT, key_at, span
-from leveret._admin.lookup import CUT_SHORT, look_up
+from leveret._admin.lookup import CUT_SHORT, hook_errors, look_up
 from leveret._admin.names import is_notice, is_ordered, is_side_queue, main_queue, priority_queue
 from leveret._admin.pauses import paused_queues
 from leveret._admin.queue_notes import notes_of
@@ -24,7 +26,7 @@ from leveret._admin.workers import busy_readers, reported_job, workers
 from leveret._base.clock import now
 from leveret._base.durations import duration
 from leveret._base.errors import NotFound
-from leveret._base.job_ids import shown_id, with_slash
+from leveret._base.job_ids import is_made, shown_id, with_slash
 from leveret._jobs.states import FINISHED
 from leveret._jobs.steps_format import UNDOES, WOKEN
 
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
     from leveret._admin.steps import Group
     from leveret._admin.workers import WorkerReport
     from leveret._core import Client, JobView
+    from leveret._jobs.ended_errors import EndedError
 
 __all__ = ["why"]
 
@@ -69,10 +72,8 @@ _STEPS = "x-leveret-steps"
 
 _DEPTH = 3
 """Generations of children that an answer follows."""
-_SILENT = 12
-"""Seconds without a report after which a worker may be gone: it misses two."""
 _KNOWN = 15
-"""Seconds for which a worker's report is kept."""
+"""Seconds for which the broker keeps a worker's report. The time in a report is no measure: clocks differ."""
 _RETURNED = 30
 """Seconds after which the jobs of a worker that has stopped start elsewhere, at the latest."""
 _LONG = 10
@@ -114,31 +115,47 @@ class _Look(NamedTuple):
 def why(
     client: Client, job_id: str, queue: str | None = None, *, discreet: bool = False, depth: int = _DEPTH
 ) -> str | None:
-    """Return a sentence that says why a job waits or did not run; None if it has succeeded.
+    """Return a sentence that says why a job waits or did not run; None if all is done.
 
     Args:
         client: The connection to ask.
         job_id: The job's id in any form.
         queue: Its queue, if that is known. RabbitMQ cannot tell where a job waits.
-        discreet: Leave out the key of a limit and the reason of a child, which may show arguments.
+        discreet: Leave out what may show arguments: the key of a limit, the reason of a child, other jobs' chosen ids.
         depth: How many generations of children to follow.
     """
     job_id = with_slash(job_id)
     job, message, view = look_up(client, job_id, queue)
     if job is not None and job.state in FINISHED:
-        return _of_ended(client, job)
+        end, hooks = _of_ended(client, job), [*map(_of_hook, hook_errors(client, view))]
+        return " ".join([end or "It has succeeded.", *hooks]) if hooks else end
     if view.state == "unknown" or (message is None and client.abilities().shows_waiting_jobs):
-        return _of_missing(client, view)
+        return " ".join([_of_missing(client, view), *map(_of_hook, hook_errors(client, view))])
     if isinstance(job, Job) and message is not None and job.state == "parked":
         if message.gate.startswith(LIMIT):
             return _of_limit(client, message, discreet=discreet)
-        return _of_wait(client, message, 0 if discreet else depth)
+        return _of_wait(client, message, 0 if discreet else depth, discreet=discreet)
     running = workers(client)
+    for at, worker in enumerate(running if discreet else ()):
+        jobs = (each if each.id == shown_id(view.id) else replace(each, id=_other(each.id)) for each in worker.running)
+        running[at] = replace(worker, running=tuple(jobs))
     if not isinstance(job, Job) or message is None:
         return _of_hidden(client, job, view, main_queue(view.queue) or queue, running)
     (stats,) = stats_of(client, job.queue)
     look = _Look(client, job, message, main_queue(job.queue), stats, running)
     return _of_running(look) if view.held else _of_scheduled(look) if job.state == "scheduled" else _of_queued(look)
+
+
+def _other(job: str, *, discreet: bool = True) -> str:
+    """Return the id of another job. An application may have made it of an argument."""
+    return "(hidden)" if discreet and not is_made(job) else shown_id(job)
+
+
+def _of_hook(failed: EndedError) -> str:
+    error = failed.ended_error.partition("\n")[0]
+    said = f"Its Middleware.ended has failed {counted(failed.tries, 'time')}, last at {_moment(failed.time)}: {error}."
+    replay = f"leveret dead replay {failed.notice} --queue {failed.queue}"
+    return f"{said} When the cause is fixed, run it again: {replay}" if failed.is_last else f"{said} It is tried again."
 
 
 def _of_hidden(
@@ -149,7 +166,7 @@ def _of_hidden(
         due = _of_delayed(job, job.due) if isinstance(job, Job) and job.due else None
         return due or _of_unseen(client, queue, running)
     if not any(worker.name.startswith(view.worker) for worker in running):
-        return _silent(f"worker {view.worker}", _KNOWN)
+        return _silent(f"worker {view.worker}")
     return _running_at(running, view.id) or _since(view.started or view.reported_start, view.worker)
 
 
@@ -158,8 +175,6 @@ def _running_at(reports: list[WorkerReport], job_id: str) -> str | None:
     if (found := reported_job(reports, job_id)) is None:
         return None
     worker, running = found
-    if worker.reported_s > _SILENT:
-        return _silent(f"worker {worker.name}", worker.reported_s)
     return _since(running.since, worker.name)
 
 
@@ -186,9 +201,9 @@ def _busy(readers: list[WorkerReport], whose: str = "") -> str:
     return f" {said} See where it is: leveret jobs stack {oldest.id}"
 
 
-def _silent(worker: str, seconds: float) -> str:
+def _silent(worker: str) -> str:
     return (
-        f"Its {worker} has not reported for {seconds:.0f} s. If it is gone or hangs, the job starts again by itself "
+        f"Its {worker} has not reported for {_KNOWN} s. If it is gone or hangs, the job starts again by itself "
         f"within {_RETURNED} s."
     )
 
@@ -296,7 +311,7 @@ def _of_running(look: _Look) -> str:
     pid, name = look.message.holder, look.message.holder_name
     holders = [worker.name for worker in look.workers if pid in {0, worker.pid} and name in {"", worker.name}]
     if not holders:
-        return _silent(f"worker {name}" if name else f"worker, process {pid},", _KNOWN)
+        return _silent(f"worker {name}" if name else f"worker, process {pid},")
     holder = f"Worker {holders[0]}" if len(holders) == 1 else "A worker"
     if is_ordered(look.job.queue):
         return f"{holder} has received it, and runs it after the jobs before it: those of an ordering key run in turn."
@@ -326,7 +341,7 @@ def _of_delayed(job: Job, until: int) -> str:
     return f"It is due {due}."
 
 
-def _of_wait(client: Client, message: Message, depth: int) -> str:
+def _of_wait(client: Client, message: Message, depth: int, *, discreet: bool) -> str:
     """Say for what a handler has asked to wait."""
     until = _until(message.due)
     if message.gate.startswith("told "):
@@ -338,29 +353,31 @@ def _of_wait(client: Client, message: Message, depth: int) -> str:
     )
     if group is None:
         return f'It sleeps in its step "{name}", {until}.'
+    child = _of_child(client, group, depth, discreet=discreet)
     if b',"caught":"' in message.data and not client.read_entries(message.headers.get(_STEPS, ""), [UNDOES])[0]:
-        return f"It waits for its cancelled children to end, and then undoes its work.{_of_child(client, group, depth)}"
+        return f"It waits for its cancelled children to end, and then undoes its work.{child}"
     left = group.children - group.ended
     which = "its child" if group.children == 1 else f"{left:,} of its {group.children:,} children"
-    return f'It waits for {which} "{name}".{_of_child(client, group, depth)}'
+    return f'It waits for {which} "{name}".{child}'
 
 
-def _of_child(client: Client, group: Group, depth: int) -> str:
+def _of_child(client: Client, group: Group, depth: int, *, discreet: bool) -> str:
     """Name an unfinished child, and say why it waits."""
     # Children mostly end in their order. So if the first ones have ended, the next place is behind that many.
     for words, first in (("That is" if group.children == 1 else "The first is", 0), ("One is", group.ended)):
         if child := unfinished_child(client, group.id, first):
+            name = _other(child.id, discreet=discreet)
             # A child that finishes at this moment may leave no trace either, except its end.
             is_gone = client.look_up(child.id, starts=False).state == "unknown"
             if is_gone and child == unfinished_child(client, group.id, first):
                 return (
-                    f" {words} {shown_id(child.id)}: its message is gone, so it will never end. The job waits until "
+                    f" {words} {name}: its message is gone, so it will never end. The job waits until "
                     "its timeout, unless you cancel it."
                 )
             reason = why(client, child.id, main_queue(child.queue), depth=depth - 1) if depth else None
             if reason and not reason.startswith("RabbitMQ"):
                 reason = reason[0].lower() + reason[1:]
-            return f" {words} {shown_id(child.id)}{f': {reason}' if reason else '.'}"
+            return f" {words} {name}{f': {reason}' if reason else '.'}"
     return ""
 
 
@@ -383,7 +400,7 @@ def _of_limit(client: Client, message: Message, *, discreet: bool) -> str:
     if key.info.per and key.info.most:
         turns = before // key.info.most + 1
         return f"{said} At this rate it starts in about {duration(max(1, turns * key.info.per))}, or later."
-    return said + _of_permits(client, key.permits, key.info.running, running)
+    return said + _of_permits(client, key.permits, key.info.running, running, discreet=discreet)
 
 
 def _rule(limit: LimitInfo, *, discreet: bool) -> str:
@@ -394,7 +411,7 @@ def _rule(limit: LimitInfo, *, discreet: bool) -> str:
     return f"at most {limit.most or 0:,} of {limit.name} {verb}{f' in {span(limit.per)}' if limit.per else ''}{key}"
 
 
-def _of_permits(client: Client, oldest: list[Permit], held: int, running: list[WorkerReport]) -> str:
+def _of_permits(client: Client, oldest: list[Permit], held: int, running: list[WorkerReport], *, discreet: bool) -> str:
     """Say which jobs have the permits, and since when."""
     reported = {job.id: job.since for worker in running for job in worker.running}
     parts: list[str] = []
@@ -404,7 +421,7 @@ def _of_permits(client: Client, oldest: list[Permit], held: int, running: list[W
         runs = job in reported or client.look_up(permit.job).state == "running"
         verb = " has run" if runs else " has had a permit"
         seconds = max(0.0, time.time() - reported.get(job, permit.since) / 1000)
-        parts.append(f"{job}{'' if verb == last else verb} for {duration(seconds)}")
+        parts.append(f"{_other(job, discreet=discreet)}{'' if verb == last else verb} for {duration(seconds)}")
         last = verb
     more = f", and {held - len(parts):,} more" if held > len(parts) else ""
     return f" {', '.join(parts)}{more}." if parts else ""

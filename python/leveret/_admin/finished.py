@@ -6,6 +6,7 @@ import re
 from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._admin.jobs import job_of, sent
+from leveret._jobs.last_start import last_start
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator
@@ -42,7 +43,8 @@ class EndedJob(NamedTuple):
         """Parse it."""
         view = self.view
         job = job_of(view.line, view.id, view.queue, view.state)._replace(time=view.finished, finished=view.finished)
-        return job._replace(worker=view.worker or None, started=view.started or None)
+        started = view.started or last_start(view.id, view.state, view.line)
+        return job._replace(worker=view.worker or None, started=started)
 
 
 def record_pages(client: Client, part: str, cursor: str) -> Iterator[tuple[list[Record], str | None]]:

@@ -119,6 +119,12 @@ class Job(NamedTuple):
         return b',"has_steps":true' in self.line
 
     @property
+    def shows_all_values(self) -> bool:
+        """Whether `arguments` has all that its handler was given. It lacks a plain object, and replaced arguments."""
+        fields = _fields(self.line)
+        return "task" in fields and "new_arguments" not in fields and not self.is_cut
+
+    @property
     def attempts(self) -> list[Attempt]:
         """Its failed attempts, oldest first."""
         return _attempts(self.errors)
@@ -185,11 +191,13 @@ class DeadJob(NamedTuple):
         """Return it with what its line says."""
         line = self.written.get("body", "").encode()
         attempts = self.written["attempts"]
-        return job_of(line, "", self.queue, "dead")._replace(
+        job = job_of(line, "", self.queue, "dead")
+        return job._replace(
             id=self.id,
             task=self.task,
             time=self.time,
             errors=attempts,
+            headers=job.headers or _fields(self.written.get("headers", "{}")),  # those of a plain object's message
             reason=self.reason,
             error=self.error,
             worker=attempts[-1].get("worker") if attempts else None,

@@ -15,8 +15,11 @@ from leveret._admin.read_ahead import ahead
 from leveret._admin.steps import parent_of, steps_gate
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import is_made, shown_id
+from leveret._jobs.ended_errors import EndedError, ended_errors
+from leveret._jobs.last_start import last_start
 from leveret._jobs.states import FINAL, FINISHED, UNFINISHED
-from leveret._jobs.steps_format import last_gates
+from leveret._jobs.steps_format import UNTIL, last_gates, read_step
+from leveret._jobs.wanted import described
 from leveret._workflows.descendants import generations
 
 if TYPE_CHECKING:
@@ -25,7 +28,7 @@ if TYPE_CHECKING:
     from leveret._admin.queues import QueueStats
     from leveret._core import Client, JobView
 
-__all__ = ["CUT_SHORT", "Details", "Found", "cancel", "final_state", "find_job", "has_place", "look_up"]
+__all__ = ["CUT_SHORT", "Details", "Found", "cancel", "final_state", "find_job", "has_place", "hook_errors", "look_up"]
 
 CUT_SHORT = "only 10,000 messages are searched for a job that has left its message, so try leveret jobs list --task"
 
@@ -51,7 +54,7 @@ class Details(NamedTuple):
     parent: str | None = None
     """Known as long as the parent's steps are kept."""
     more: dict[str, Any] | None = None
-    """Further fields: what a running job's worker has reported, the error of a cancelled handler, `parked_since`."""
+    """Further fields: a running job's report, a cancelled handler's `error`, `ended_error`, `parked_since`, `wants`."""
 
     def as_json(self) -> dict[str, Any]:
         """Return it as `leveret jobs show --json` prints it."""
@@ -101,8 +104,9 @@ def _look_up(client: Client, id_: str, queue: str | None, effort: str) -> Found:
 
 
 def _job_in(view: JobView, message: Message | None) -> Job | Outcome | None:
+    started = view.started or last_start(view.id, view.state, view.line)
     job = job_of(view.line, view.id, view.queue, view.state)._replace(
-        worker=view.worker or None, started=view.started or None, finished=view.finished or None
+        worker=view.worker or None, started=started, finished=view.finished or None
     )
     if view.state in FINISHED:
         recorded = job if view.line else None
@@ -143,8 +147,23 @@ def find_job(client: Client, id_: str, queue: str | None = None) -> Details:
         progress = {"progress": ended / children, "text": f"{ended:,} of {children:,} children have ended"}
     if message is not None and found.state == "parked":
         more["parked_since"] = sent(message.id)
+        if gate is not None and message.waits_for.startswith("answer:"):
+            waits, _ = client.read_entries(gate.name, [f"{UNTIL}1 {message.waits_for.removeprefix('answer:')}"])
+            more["wants"] = described(read_step(waits[0][1]).wants) if waits else None
+    if found.state in FINISHED and (failing := hook_errors(client, view)):
+        more["ended_error"] = "; ".join(each.ended_error for each in failing)
     parent = parent_of(client, _reply(client, view) if message is None else message.reply) if can.keeps_gates else None
     return Details(found._replace(id=id_), progress, gate.name if gate and own else None, parent, more)
+
+
+def hook_errors(client: Client, view: JobView) -> list[EndedError]:
+    """Return how `Middleware.ended` fails for a finished job. A dead notice may have been replayed or dropped."""
+
+    def is_dead(each: EndedError) -> bool:
+        notice = look_up(client, each.notice, each.queue, effort="thorough").job
+        return isinstance(notice, Job) and notice.state == "dead"
+
+    return [each for each in ended_errors(client, view) if not each.is_last or is_dead(each)]
 
 
 def _reply(client: Client, view: JobView) -> str:

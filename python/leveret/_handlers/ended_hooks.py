@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import inspect
 import logging
+from contextlib import suppress
 from contextvars import copy_context
 from datetime import UTC, datetime
 from itertools import repeat
@@ -19,13 +20,16 @@ import msgspec
 
 from leveret import _core
 from leveret._base.clock import now
-from leveret._base.errors import Reject, RetryAfter
+from leveret._base.errors import Error, Reject, RetryAfter
 from leveret._base.job_ids import shown_id
-from leveret._handlers.tracebacks import headline
+from leveret._handlers.tracebacks import LONGEST_MESSAGE, cut, headline
+from leveret._jobs.ended_errors import EndedError
 from leveret._jobs.job import Job
+from leveret._jobs.last_start import last_start
 from leveret._jobs.outcomes import Outcomes
 from leveret._jobs.result_chunks import ChunkReader, Row
 from leveret._options.settings import Policy, Settings
+from leveret._tasks.current_job import current_job
 from leveret._tasks.middleware import EndedJob, that_define
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
@@ -38,7 +42,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from leveret._base.awaiting import GetLoop
-    from leveret._jobs.connection import Connection
+    from leveret._tasks.publishing import SendingConnection
     from leveret._tasks.registry import AnyApp
     from leveret._types.arguments import Parameter
 
@@ -132,7 +136,7 @@ class _About(NamedTuple):
 
     tell: Callable[[EndedJob], None]
     """Calls the application's `ended` methods."""
-    connection: Connection
+    connection: SendingConnection
     results: ChunkReader
     returns: Any
     parameters: Sequence[Parameter]
@@ -154,7 +158,7 @@ class _Ended(EndedJob, msgspec.Struct, gc=False):
 
     def __dir__(self) -> list[str]:
         """List what `EndedJob` describes, without the fields that it is computed from."""
-        internal = {"about", "entry", "known", "line", "notice", "place"}
+        internal = {"about", "entry", "known", "line", "notice", "place", "was_running"}
         return [name for name in dir(type(self)) if name not in internal]
 
     @property
@@ -176,7 +180,13 @@ class _Ended(EndedJob, msgspec.Struct, gc=False):
 
     @property
     def started(self) -> datetime | None:
-        return None if self.entry.started is None else _time(self.entry.started)
+        time = self.entry.started or last_start(self.id, self.state, bytes(self.entry.job))
+        return None if time is None else _time(time)
+
+    @property
+    def was_running(self) -> bool:
+        """Whether it has ended during a run, and not before or between runs."""
+        return self.entry.started is not None
 
     @property
     def ended(self) -> datetime:
@@ -313,7 +323,7 @@ def ended_task(
         if _has_running_descendants(jobs):
             raise each_alone(notice, jobs) if len(jobs) > 1 else RetryAfter(_pause_of(notice), charged=False)
         if len(jobs) == 1:
-            of_task.tell(jobs[0])
+            _call_alone(jobs[0])
             return
         left = iter(jobs)
         try:
@@ -334,6 +344,27 @@ def ended_task(
         None, ended, ENDED_TASK, Settings(queue, max_retries=_MOST_RETRIES), __file__, Policy(backoff=_DELAYS)
     )
     return made
+
+
+def _call_alone(job: _Ended) -> None:
+    """Call the `ended` methods for the only job of a notice. Record their failure, or that it is over."""
+    try:
+        job.about.tell(job)
+    except (Exception, Reject, RetryAfter) as error:
+        if not isinstance(error, RetryAfter) or error.charged:
+            _record(job, cut(headline(error), LONGEST_MESSAGE), is_last=isinstance(error, Reject))
+        raise
+    if current_job().retry_count:
+        _record(job, "", is_last=False)
+
+
+def _record(job: _Ended, error: str, *, is_last: bool) -> None:
+    notice, connection = current_job(), job.about.connection
+    head = EndedError(now(), notice.queue, notice.id, notice.retry_count + 1, is_last or notice.last_attempt, error)
+    with suppress(Error):  # the worker's log has the failure too
+        client = (connection.of_worker or connection).client()
+        if client.abilities().keeps_records and not client.look_up(f"{job.notice.message}/{job.line}").erased:
+            client.keep_record(job.notice.message, job.line, msgspec.json.encode(head) + b"\n")
 
 
 def _jobs_of(notice: _Notice, about: _About) -> list[_Ended]:

@@ -6,10 +6,11 @@ schema has one keyword of its own: `class` names a class that decides instead, i
 
 from __future__ import annotations
 
+import json
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Annotated, Any, get_args, get_origin
 from uuid import UUID
@@ -23,7 +24,7 @@ from leveret._types.decoding import UNIONS
 from leveret._types.objects import MOST_CLASSES, is_model, is_object
 from leveret._types.signature import is_hashable
 
-__all__ = ["may_fit", "schema_of"]
+__all__ = ["described", "may_fit", "schema_of"]
 
 _PLAIN = {name_of(each): each for each in (int, float, bytes, datetime, time, timedelta, Decimal, Path)}
 """Classes that every program has, and of which a schema says too little."""
@@ -80,7 +81,27 @@ def _of_other(kind: Any) -> dict[str, Any]:
     if not is_model(kind) or "root" in kind.model_fields:
         return {"title": str(kind), **_class(kind)}  # msgspec refuses an empty one
     needed = [name for name, field in kind.model_fields.items() if field.is_required() and not field.validation_alias]
-    return {"type": "object", "required": needed, **_class(kind)}
+    fields = {field.alias or name: True for name, field in kind.model_fields.items()}
+    return {"type": "object", "properties": fields, "required": needed, **_class(kind)}
+
+
+def described(schema: Any, parts: Any = None, around: tuple[str, ...] = ()) -> str:
+    """Return a schema for people: `{"approved": boolean, "reason"?: string}`. `around` has the enclosing classes."""
+    if not schema or schema is True:
+        return "any"
+    inner = partial(described, parts=schema.get("parts", parts), around=around)
+    if name := schema.get("$ref"):
+        return str(name) if name in around else inner(parts[name], around=(*around, name))
+    if "anyOf" in schema or "enum" in schema:
+        return " | ".join([*map(inner, schema.get("anyOf", ())), *map(json.dumps, schema.get("enum", ()))])
+    if schema.get("type") == "array":
+        places = schema.get("prefixItems")
+        return f"[{', '.join(map(inner, places))}]" if places else f"[{inner(schema.get('items'))}, …]"
+    needed = schema.get("required", ())
+    if fields := schema.get("properties") or dict.fromkeys(needed):
+        members = (f'"{key}"{"" if key in needed else "?"}: {inner(each)}' for key, each in fields.items())
+        return f"{{{', '.join(members)}}}"
+    return str(schema.get("format") or schema.get("type") or schema.get("title") or "any")
 
 
 def may_fit(told: Step, schema: Any) -> bool:

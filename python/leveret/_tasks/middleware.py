@@ -124,7 +124,7 @@ class EndedJob(_Ended):
 
         @property
         def started(self) -> datetime | None:
-            """When its last attempt began, in UTC. None if it never ran, or if its worker was killed."""
+            """When its last run began, in UTC. None if it never ran, or if its worker was killed."""
             ...
 
         @property

@@ -8,7 +8,7 @@ import socket
 import time
 from contextvars import ContextVar
 from signal import SIGTERM
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import leveret
 from leveret._admin.records import note_start
@@ -432,7 +432,7 @@ class Ends(leveret.Middleware):
         request = _of_job(task, job, job.args, job.kwargs)
         told = request.id, request.args, request.kwargs
         if job.state != "dead":
-            forced = job.state == "cancelled" and job.started is not None
+            forced = job.state == "cancelled" and cast("Any", job).was_running
             signum, expired = (SIGTERM if forced else None), job.state == "expired"
             signals.task_revoked.send(task, request=request, terminated=forced, signum=signum, expired=expired)
             return

@@ -54,6 +54,7 @@ def test_a_workflow_is_led_to_its_end(site, width):  # noqa: F811
     assert len({(round(box["x"]), round(box["width"])) for box in boxes}) == 1, "all bars have one scale"
     look("timeline")
     page.get_by_role("button", name="Answer…").click()
+    expect(page.get_by_text("The job waits for string")).to_be_visible()
     page.get_by_label("Answer, as JSON").fill('"approved"')
     look("answer")
     page.get_by_role("button", name="Send the answer").click()

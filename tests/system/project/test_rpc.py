@@ -126,6 +126,8 @@ def test_each_end_of_a_job_is_one_reply_with_its_correlation_id(connect, store, 
         assert caller.call("reject", message_id="b")["reason"] == "rejected"
         assert caller.call("text", "no JSON")["reason"] == "malformed"
         (tmp_path / "go").touch()
+        if store == "sqlite":
+            assert json.loads(caller.run("jobs", "show", "a/1", "--json").stdout)["job"]["headers"] == NORTH
         caller.run("dead", "replay", "a/1", "--queue", "calls", "--yes")
         assert caller.take(1)[binary]["result"] == NORTH
         caller.run("dead", "done", "b/1", "--queue", "calls", "--yes")

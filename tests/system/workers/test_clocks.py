@@ -9,6 +9,8 @@ from contextlib import ExitStack
 
 import leveret
 import pytest
+from leveret._admin.diagnose import why
+from leveret._tasks.publishing import connection_of
 from support.processes import Worker, until
 
 pytestmark = pytest.mark.more
@@ -44,3 +46,6 @@ def test_a_worker_with_a_wrong_clock_warns_and_is_listed(kind, url_on, node, eff
         behind.wait_log("clock is more than 5 s behind")
         right.stop()
         assert not any("clock_skew" in line for line in right.log)
+        ahead.stop()
+        job = app.send_task("gated", [str(tmp_path / "effects"), 1, str(tmp_path / "gate")], queue="native")
+        until(lambda: why(connection_of(app).client(), job.id).startswith("It has been running"), "it is not silent")
