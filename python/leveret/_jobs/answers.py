@@ -78,11 +78,12 @@ class Answer:
             self._earlier += 1
             self.key = f"{self.key[: len(self._first)]} ~{self._earlier:010}"
 
-    def check_type(self, cannot: str) -> None:
+    def check_type(self, cannot: str, *, discreet: bool) -> None:
         """Raise ValueError if the job waits for another type. It would die of this value."""
         if self.counts is None and self._wants is not None and not may_fit(read_step(self.data), self._wants):
             wanted = msgspec.json.encode({key: each for key, each in self._wants.items() if each}).decode()
-            raise ValueError(f"{cannot}: the job waits for another type; give a value with the JSON schema {wanted}")
+            remedy = "of the type that the form names" if discreet else f"with the JSON schema {wanted}"
+            raise ValueError(f"{cannot}: the job waits for another type; give a value {remedy}")
 
     def _raises_instead(self, kept: dict[str, bytes]) -> bool:
         """Tell whether the wait ends with the job's cancellation. Its undo may wait for the same name again."""

@@ -40,9 +40,14 @@ def tell(outcomes: Outcomes, message: int, line: int, name: str, value: object, 
     return answer is not None and inside.store(answer)
 
 
-def tell_typed(outcomes: Outcomes, message: int, line: int, name: str, value: object) -> bool:
-    """Do the same with a value that a person has typed. Raises ValueError if the job waits for another type."""
-    return _Tell(outcomes, message, line, name).store(value, checks_type=True)
+def tell_typed(  # noqa: PLR0913 - as above
+    outcomes: Outcomes, message: int, line: int, name: str, value: object, *, discreet: bool = False
+) -> bool:
+    """Do the same with a value that a person has typed. Raises ValueError if the job waits for another type.
+
+    `discreet` errors have neither the name nor the type, which may be made of the job's arguments.
+    """
+    return _Tell(outcomes, message, line, name, discreet=discreet).store(value, checks_type=True)
 
 
 async def tell_async(  # noqa: PLR0913, PLR0917 - as above
@@ -63,11 +68,12 @@ async def tell_async(  # noqa: PLR0913, PLR0917 - as above
 class _Tell:
     """What one call does on the app's own connection."""
 
-    def __init__(self, outcomes: Outcomes, message: int, line: int, name: str) -> None:
+    def __init__(self, outcomes: Outcomes, message: int, line: int, name: str, *, discreet: bool = False) -> None:
         self._outcomes, self._place, self._name = outcomes, (message, line), name
         self._job = outcomes.job_id(message, line)
         check_name(name, f"tell {outcomes.named(self._job)}")
-        self.cannot = f'cannot tell {outcomes.named(self._job)} "{name}"'
+        self._discreet = discreet
+        self.cannot = f"cannot tell {outcomes.named(self._job)}" + ("" if discreet else f' "{name}"')
 
     def store(self, value: object, *, checks_type: bool = False) -> bool:
         """Store a value unless it cannot count, and return whether it counts."""
@@ -78,7 +84,7 @@ class _Tell:
             if (since := _first_since(client, job)) is not None:
                 answer = Answer(client, job, since, self._name, data)
                 if checks_type:
-                    answer.check_type(self.cannot)
+                    answer.check_type(self.cannot, discreet=self._discreet)
                 counts = _store(answer)
                 # A test engine needs `tell` too: it runs an eager job, and gives the next job with this id a later
                 # time while the clock stands still. The same value again changes nothing.

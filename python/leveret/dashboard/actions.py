@@ -171,7 +171,9 @@ class Actions:
             job = find_job(client, id_).as_json()
             kind, _, name = job.get("waits_for", "").partition(":")
             is_same = kind == "answer" and job["parked_since"] == body.get("parked_since")
-            return is_same and tell_typed(*place_of(self._broker.app.job(id_)), name, value)
+            return is_same and tell_typed(
+                *place_of(self._broker.app.job(id_)), name, value, discreet=bool(self._hiding)
+            )
 
         if not self._broker.search(tell):
             raise ValueError(f"cannot answer the job {id_}: this wait has ended meanwhile; see its timeline")

@@ -10,7 +10,7 @@ from leveret._admin.diagnose import why
 from leveret._admin.jobs import Job, sent
 from leveret._admin.learned import learned_by
 from leveret._admin.limits import find_limits
-from leveret._admin.lookup import find_job
+from leveret._admin.lookup import find_job, look_up
 from leveret._admin.names import main_queue
 from leveret._admin.steps import children_of, steps_gate, steps_of
 from leveret._base.errors import NotFound
@@ -127,7 +127,9 @@ class Data:
                 if client.abilities().shows_waiting_jobs:
                     raise
                 raise NotFound(f"{error}. {why(client, id_, queue, discreet=bool(self._hiding))}") from None
-            reason = None if details.job.state == "succeeded" else why(client, id_, queue, discreet=bool(self._hiding))
+            is_done = details.job.state == "succeeded" and "ended_error" not in (details.more or {})
+            reason = None if is_done else why(client, id_, queue, discreet=bool(self._hiding))
+            details = details._replace(parent=details.parent and self._id_of(client, details.parent))
             return details, reason, self._learned(client, details)
 
         details, reason, learned = self._broker.search(ask)
@@ -150,11 +152,18 @@ class Data:
     def _learned(self, client: Client, details: Details) -> dict[str, Any]:
         """Return what `Hiding` must know of a job with steps, as a field that it removes."""
         job = details.job if isinstance(details.job, Job) else details.job.recorded
-        if self._hiding and job and job.is_cut:  # a hidden value may be in the part that is left out
+        if self._hiding and job and (not job.shows_all_values or (details.gate is None and self._hiding.shares(job))):
             return {LEARNED: None}
         if not self._hiding or details.gate is None:
             return {}
         return {LEARNED: learned_by(client, details.job.id, details.gate)}
+
+    def _id_of(self, client: Client, id_: str) -> str:
+        def find(id_: str) -> Job | None:
+            found = look_up(client, id_).job
+            return found if found is None or isinstance(found, Job) else found.recorded
+
+        return self._hiding.id_of(shown_id(id_), find)
 
     def _with_parameters(self, details: Details) -> dict[str, Any]:
         job = details.job if isinstance(details.job, Job) else details.job.recorded
@@ -184,7 +193,7 @@ class Data:
             page = children_of(client, query["group"], _CHILDREN, query.get("after", ""))
             children = [
                 {
-                    "id": shown_id(child.id),
+                    "id": self._id_of(client, child.id),
                     "task": child.task,
                     "queue": main_queue(child.queue),
                     "state": ON_PAGE.get(child.state, child.state),
@@ -202,7 +211,7 @@ class Data:
         found, left_out = self._broker.search(
             lambda client: find_limits(client, names=names, key=key, waiting=waiting, most=_KEYS, patience=_PATIENCE)
         )
-        limits = [each.as_json() | {"key": self._hiding.key(each.info.by, each.info.key)} for each in found]
+        limits = [each.as_json() | {"key": self._hiding.key(each.info)} for each in found]
         return {
             "limits": [each for each in limits if key in {None, each["key"]}],  # a hidden key confirms no guess
             "left_out": [left._asdict() for left in left_out],

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import builtins
 import json
 import re
 from contextlib import suppress
@@ -10,23 +11,28 @@ from os.path import commonprefix
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, quote_plus
 
-from leveret._admin.calls import parameters_of
+from leveret._admin.calls import named, parameters_of
 from leveret._admin.learned import Learned
 from leveret._base.job_ids import is_made
+from leveret._tasks.spec import spec_of
+from leveret._types.annotations import signature_of
+from leveret._types.batches import batching_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from leveret._admin.jobs import Job
+    from leveret._admin.limits import LimitInfo
     from leveret._tasks.registry import AnyApp
 
 __all__ = ["HIDDEN", "LEARNED", "Hiding"]
 
 HIDDEN = "(hidden)"
 LEARNED = "learned by its steps"
-"""A field of a job with steps, which is never shown: its `Learned`, or None if that is not at hand."""
+"""A field of a job that is never shown: its `Learned`, or None if its handler had values that are not at hand."""
+_TYPE = re.compile(r"((?:[a-z_][a-z0-9_]*\.)*)((?:[\w<>]+\.<locals>\.)?[A-Z][A-Za-z0-9_]*|crashed)(?=:|$)")
 _OF_CHILD = re.compile(r"[\w.]*Job(Dead|Expired):")
-_FAILURES = ("error", "errors", "attempts")
+_FAILURES = ("error", "errors", "attempts", "ended_error")
 """Fields of a job that have its errors."""
 _CONTENT = ("headers", "result", "progress")
 """Fields of a job in which the user's names may be, in addition to its arguments."""
@@ -34,7 +40,7 @@ _VALUES = ("arguments", "headers", "result")
 """Fields of a job whose names and numbers are the user's too."""
 _OWN = frozenset({"state", "worker", "task", "queue", "parameters", "reason", "waits_for"})
 """Fields of a job that no argument gets into. To hide a value in them would tell what it is."""
-_TEXTS = ("error", "traceback", "why")
+_TEXTS = ("error", "traceback", "ended_error", "wants", "why")
 """Fields of a job and its attempts whose text may have an argument."""
 _SHORT = 4
 """Characters up to which a hidden value is searched for in texts as a whole word only: `7` is in many words."""
@@ -70,7 +76,7 @@ class Hiding:
             if not _has_arguments(job) or not self._note_learned(job, secrets):
                 return [step | dict.fromkeys(own, HIDDEN) for step, own in zip(steps, owns, strict=True)]
             self._arguments(job, secrets)
-            self._fields(job.get("headers"), secrets)
+            self._fields([job.get(name) for name in _CONTENT], secrets)
         for own in owns:
             if "result" in own:
                 shown = self._fields({own["name"]: own["result"]}, secrets)[own["name"]]  # its name may be hidden too
@@ -80,8 +86,26 @@ class Hiding:
 
     def in_list(self, job: Job) -> dict[str, Any]:
         """Return the further fields that `answer` needs of a job whose steps have not been read."""
+        if not self._names:
+            return {}
         quotes_child = any(_OF_CHILD.match(error) for error in (job.error, *(each.error for each in job.attempts)))
-        return {LEARNED: None} if self._names and (job.has_steps or job.is_cut or quotes_child) else {}
+        return {LEARNED: None} if job.has_steps or quotes_child or not job.shows_all_values or self.shares(job) else {}
+
+    def shares(self, job: Job) -> bool:
+        """Tell whether a job may have run in one call with others. Its errors and its result may have their values."""
+        task = self.app.tasks.get(str(job.task))
+        if task is None or spec_of(task).native:
+            return len(named(job.arguments, parameters_of({}, job))) == 1
+        return batching_of(spec_of(task).function) is not None
+
+    def id_of(self, id_: str, find: Callable[[str], Job | None]) -> str:
+        """Return the id of a related job as its own page shows it. An application may have made it of an argument."""
+        if not self._names or is_made(id_):
+            return id_
+        if (job := find(id_)) is None or (parameters := parameters_of(self.app.tasks, job)) is None:
+            return HIDDEN
+        fields = {"id": id_, "arguments": job.arguments, "headers": job.headers, "parameters": parameters}
+        return str(self._job(fields)["id"])
 
     def _note_learned(self, job: dict[str, Any], secrets: set[str]) -> bool:
         """Note the hidden values that a job has learned. Returns False if they are not at hand."""
@@ -98,11 +122,16 @@ class Hiding:
         """Return what a job waits for. Its name is left out if it may contain a hidden value."""
         return job.waits_for.partition(":")[0] if self._names else job.waits_for
 
-    def key(self, by: str | None, key: str | None) -> str | None:
-        """Return the key of a limit, unless it may be a hidden value or contain one."""
+    def key(self, limit: LimitInfo) -> str | None:
+        """Return the key of a limit, unless it may be a hidden value, a part of one, or contain one."""
+        by, key, task = limit.by, limit.key, self.app.tasks.get(limit.name)
         if not self._names or by is None or key is None:
             return key
-        return HIDDEN if by == "*" or by.casefold() in self._names or key.startswith(("{", "[")) else key
+        names = {by}
+        if task is not None and batching_of(function := spec_of(task).function):  # it may be a field of the argument
+            names.update(signature_of(function).parameters)
+        is_hidden = not self._names.isdisjoint(map(str.casefold, names))
+        return HIDDEN if by == "*" or is_hidden or key.startswith(("{", "[")) else key
 
     def failures(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Join the rows of `History.failures` that differ only in hidden texts. The most frequent come first."""
@@ -139,6 +168,10 @@ class Hiding:
         if "attempts" in value:
             shown |= _without_output(value) | ({"arguments": HIDDEN} if value.get("arguments") else {})
             shown |= {"headers": self._fields(value["headers"], set())} if "headers" in value else {}
+        for name in ("job", "last_job", *(["id"] if "since" in value else [])):  # an id may be made of an argument
+            shown |= {name: HIDDEN} if value.get(name) and not is_made(str(value[name])) else {}
+        if "last_job" in value and str(value.get("why")).startswith("failed: "):  # the job of a schedule was not sent
+            shown["why"] = f"failed: {HIDDEN}"
         if "error" in value and "cause" in value:
             shown["cause"] = None
         return shown | {"search": shown["error"].removesuffix(HIDDEN)} if shown.get("search") else shown
@@ -153,9 +186,12 @@ class Hiding:
         learned: Learned | None = shown.pop(LEARNED, None)
         if not is_at_hand or (learned and learned.errors):
             shown |= {name: _only_types(name, shown[name]) for name in _FAILURES if name in shown}
-            shown |= {"why": HIDDEN} if job.get("why") and (job.get("error") or job.get("attempts")) else {}
+            has_errors = any(map(job.get, _FAILURES)) or job.get("state") == "expired"
+            shown |= {"why": HIDDEN} if job.get("why") and has_errors else {}
         if not is_at_hand:
-            shown |= _without_output(job)
+            shown |= _without_output(job) | ({"wants": None} if "wants" in job else {})
+            if job.get("state") == "parked" and shown.get("why"):  # the name of its wait is in quotes
+                shown["why"] = re.sub(r'".*"', HIDDEN, shown["why"])
         if not secrets:
             return shown
         own = {*_OWN, "id"} if is_made(str(job.get("id"))) else _OWN  # a hidden 1 is a part of many ids
@@ -228,11 +264,13 @@ def _is(value: Any, kind: type) -> bool:
 
 
 def _type_of(error: Any) -> Any:
-    """Return the type that the text of an error begins with."""
+    """Return the type that the text of an error begins with. That of a rejection may begin with any word."""
     if not isinstance(error, str) or not error:
         return error
-    found = re.match(r"[\w.]+(?=:|$)", error)
-    return f"{found[0]}: {HIDDEN}" if found else HIDDEN
+    found = _TYPE.match(error)
+    if found and (found[1] or found[2].endswith(("Error", "Exception", "crashed")) or hasattr(builtins, found[2])):
+        return f"{found[0]}: {HIDDEN}"
+    return HIDDEN
 
 
 def _spellings(secret: str) -> set[str]:
