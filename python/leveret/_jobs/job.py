@@ -290,8 +290,9 @@ class Job(Generic[C]):
 
         Returns:
             False if the value has no effect: the job has finished, the timeout of its wait has passed, or the wait has
-            another value that fits. The same value again, and any value before the job waits, give True. A dead job
-            still takes a value, for its replay.
+            another value that fits. The same value again gives True. So does any value before the job waits: True then
+            means stored, not taken, because the job takes only the first that fits. A dead job still takes a value, for
+            its replay.
 
         Raises:
             NotFound: If the broker has no trace of the job. Send it first.
