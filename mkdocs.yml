@@ -119,5 +119,7 @@ nav:
       - json-output.md
       - configuration.md
       - errors.md
+      - workflow-reference.md
+      - rabbitmq-faults.md
       - limits.md
       - glossary.md
