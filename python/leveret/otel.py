@@ -25,7 +25,7 @@ from leveret._tasks.publishing import connection_of
 from leveret._tasks.sender import Sender
 from leveret._tasks.spec import spec_of
 from leveret._tasks.transactions import in_transaction_async
-from leveret._workflows.child_jobs import tracers
+from leveret._workflows.children.groups import tracers
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping

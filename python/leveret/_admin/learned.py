@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from leveret._jobs.steps_format import RESULT, STEP, entries, read_step
-from leveret._workflows.child_ends import read_copy
+from leveret._workflows.children.ends import read_copy
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -20,7 +20,7 @@ from leveret._jobs.last_start import last_start
 from leveret._jobs.states import FINAL, FINISHED, UNFINISHED
 from leveret._jobs.steps_format import UNTIL, last_gates, read_step
 from leveret._jobs.wanted import described
-from leveret._workflows.descendants import generations
+from leveret._workflows.children.descendants import generations
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

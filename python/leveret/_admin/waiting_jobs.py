@@ -11,7 +11,7 @@ from leveret._admin.wording import counted
 from leveret._base.errors import NotFound, Unsupported
 from leveret._jobs.states import FINISHED, UNFINISHED, WAITING
 from leveret._jobs.steps_format import WAKE_UP, WOKEN, entries
-from leveret._workflows.descendants import ancestors, generations, spared_groups
+from leveret._workflows.children.descendants import ancestors, generations, spared_groups
 
 if TYPE_CHECKING:
     from leveret._admin.jobs import Message

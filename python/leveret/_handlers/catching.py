@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 from leveret._tasks.current_job import current_job
-from leveret._workflows.catching import pending_end
+from leveret._workflows.replay.catching import pending_end
 
 if TYPE_CHECKING:
     from collections.abc import Callable

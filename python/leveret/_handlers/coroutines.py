@@ -132,7 +132,7 @@ class Coroutines:
             return loop
         import asyncio
 
-        from leveret._workflows.timers import watch
+        from leveret._workflows.asyncio_support.timers import watch
 
         with self._lock:
             if self._loop is None:

@@ -35,7 +35,7 @@ from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Task
 from leveret._types.arguments import JobLine, arguments
-from leveret._workflows.descendants import unfinished_groups
+from leveret._workflows.children.descendants import unfinished_groups
 from leveret.errors import JobFailed, ResultMismatch
 
 if TYPE_CHECKING:

@@ -10,14 +10,14 @@ src/message/gates.hpp lists the gates. That of a job's steps has these entries, 
 | `refused NAME` | `wants` and `refused`, as of the last run that was told only values of other types |
 | `ended N NAME` | `timed_out`: whether children were unfinished when a run first found that deadline passed |
 | `version` | a number: the task's version when the job stored its first entry. Left out for 1 |
-| `returned …` | `until`: when workers with a lower version stop returning the job, see leveret._workflows.versions |
+| `returned …` | `until`: when workers with a lower version stop returning the job, see `Version` |
 | `woken NAME` | empty: an operator has ended this sleep |
 | `catches`, `undoes` | empty: the job catches its cancellation, and has begun its undo |
 | `passed NAME` | empty: such a job has got past this sleep, or past a wait for children: `NAME⇥wait N` |
 | `before undo` | a number: how many steps it had stored by then |
 | `spared GROUP` | empty: it has started these children to undo something, so no cancellation reaches them |
 | `caught NAME` | empty: this call raises the job's cancellation |
-| `result N NAME` | not JSON: a copy of the children's ends after that wait, see leveret._workflows.child_ends |
+| `result N NAME` | not JSON: a copy of the children's ends after that wait, see leveret._workflows.children.ends |
 
 The gate `told ID` has the values of `tell`. Each key is a name, a line feed and a time. `WAKE_UP` describes its others.
 A job that times out puts `timed_out` under the key of the first value, see leveret._jobs.answers.

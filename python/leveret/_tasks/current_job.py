@@ -319,7 +319,7 @@ class CurrentJob:
 
     async def sleep_async(self, name: str, time: float | timedelta | datetime, /) -> None:
         """Do what `sleep` does, without blocking the event loop."""
-        from leveret._workflows.child_jobs import in_thread
+        from leveret._workflows.children.groups import in_thread
         from leveret._workflows.waits import sleep
 
         steps = self._steps
@@ -398,7 +398,7 @@ class CurrentJob:
         default: Any = _RAISE,
     ) -> Any:
         """Do what `receive` does, without blocking the event loop."""
-        from leveret._workflows.child_jobs import in_thread
+        from leveret._workflows.children.groups import in_thread
         from leveret._workflows.waits import receive
 
         steps = self._steps
@@ -426,7 +426,7 @@ class CurrentJob:
             TypeError, ValueError: As in `send`. Also if a task is ordered or has an idempotency key, or an unfinished
                 job has the id that was chosen for a child. No child was sent.
         """
-        from leveret._workflows.child_jobs import start
+        from leveret._workflows.children.groups import start
 
         steps = self._steps
         return Children(steps.blocking("start", start, steps, name, jobs, name=name))
@@ -439,7 +439,7 @@ class CurrentJob:
     async def start_async(self, name: str, jobs: Iterable[_AnyCall], /) -> Children[Any]: ...
     async def start_async(self, name: str, jobs: Iterable[Any], /) -> Children[Any]:
         """Do what `start` does, without blocking the event loop. Another thread reads `jobs`."""
-        from leveret._workflows.child_jobs import in_thread, start
+        from leveret._workflows.children.groups import in_thread, start
 
         steps = self._steps
         return Children(await steps.awaiting(in_thread, start, steps, name, jobs, method="start", name=name))
@@ -457,7 +457,7 @@ class CurrentJob:
         steps = self._steps
         if replay := steps.replay_of(name):
             return replay().result
-        from leveret._workflows.child_jobs import call
+        from leveret._workflows.children.groups import call
 
         return steps.blocking("call", call, steps, name, job, timeout, name=name)
 
@@ -474,7 +474,7 @@ class CurrentJob:
         steps = self._steps
         if replay := steps.replay_of(name, is_async=True):
             return replay().result
-        from leveret._workflows.child_jobs import call, in_thread
+        from leveret._workflows.children.groups import call, in_thread
 
         return await steps.awaiting(in_thread, call, steps, name, job, timeout, method="call", name=name)
 

@@ -10,7 +10,7 @@ from leveret._jobs.steps_format import STEP
 
 if TYPE_CHECKING:
     from leveret._core import JobProbe
-    from leveret._workflows.kept import Kept
+    from leveret._workflows.journal.entries import Kept
 
 __all__ = ["HeldProgress"]
 

@@ -15,9 +15,9 @@ from leveret._base.clock import now
 from leveret._jobs.job import Job, Jobs
 from leveret._jobs.step_values import codec_of, returned_by
 from leveret._jobs.steps_format import Step, read_step
-from leveret._workflows.child_jobs import Group
 from leveret._workflows.children import MONTH
-from leveret._workflows.sent_jobs import read_sent, write_sent
+from leveret._workflows.children.groups import Group
+from leveret._workflows.journal.sent_jobs import read_sent, write_sent
 from leveret._workflows.store_threads import to_store_thread
 
 if TYPE_CHECKING:

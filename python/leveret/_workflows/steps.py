@@ -23,24 +23,24 @@ from leveret._base.errors import (
     Waiting,
 )
 from leveret._jobs.steps_format import STEP, Step, check_name, read_step
-from leveret._workflows.blocks import inside_step
-from leveret._workflows.branches import is_raced, left_behind
-from leveret._workflows.catching import Catch
-from leveret._workflows.failures import Call, Failures
-from leveret._workflows.kept import Kept
+from leveret._workflows.asyncio_support.branches import is_raced, left_behind
+from leveret._workflows.asyncio_support.divergence import Ways, with_blocks
+from leveret._workflows.asyncio_support.replay_order import LAST, Turns
+from leveret._workflows.asyncio_support.running_steps import RunningSteps
+from leveret._workflows.asyncio_support.timeout_scopes import inside_step
+from leveret._workflows.asyncio_support.timeouts import Timeouts
+from leveret._workflows.asyncio_support.timers import timers_around
+from leveret._workflows.journal.entries import Kept
+from leveret._workflows.journal.quota import Room
+from leveret._workflows.journal.step_errors import KeptError, read_error
+from leveret._workflows.journal.versions import Version
 from leveret._workflows.mistakes import Mistake
 from leveret._workflows.progress import HeldProgress
-from leveret._workflows.room import Room
-from leveret._workflows.running_steps import RunningSteps
-from leveret._workflows.step_errors import KeptError, read_error
+from leveret._workflows.replay.catching import Catch
+from leveret._workflows.replay.failures import Call, Failures
+from leveret._workflows.replay.undos import Undos
 from leveret._workflows.store_threads import to_store_thread
-from leveret._workflows.timeouts import Timeouts
-from leveret._workflows.timers import timers_around
-from leveret._workflows.turns import LAST, Turns
-from leveret._workflows.undos import Undos
-from leveret._workflows.versions import Version
 from leveret._workflows.waiting import Wait, among, final, is_wait, wait_of
-from leveret._workflows.ways import Ways, with_blocks
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Generator, Sequence
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from leveret._jobs.connection import Connection
     from leveret._jobs.step_values import Codec
     from leveret._jobs.steps_format import Kind
-    from leveret._workflows.timers import Timer
+    from leveret._workflows.asyncio_support.timers import Timer
 
 __all__ = ["Steps"]
 

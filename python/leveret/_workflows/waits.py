@@ -13,7 +13,7 @@ from leveret._base.errors import ResultMismatch, TimedOut, Unsupported
 from leveret._jobs.step_values import codec_of
 from leveret._jobs.steps_format import REFUSED, STEP, UNTIL, WAKE_UP, WOKEN, Step, entries, first_told, read_step
 from leveret._jobs.wanted import schema_of
-from leveret._workflows.blocks import inside_step
+from leveret._workflows.asyncio_support.timeout_scopes import inside_step
 from leveret._workflows.waiting import final
 
 if TYPE_CHECKING:

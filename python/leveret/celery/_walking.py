@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 import leveret
 from leveret._jobs.states import UNFINISHED
 from leveret._jobs.steps_format import STEP, entries, read_step
-from leveret._workflows.child_jobs import Group
+from leveret._workflows.children.groups import Group
 from leveret.celery import _flows, _sending, _sentry, states
 from leveret.celery._failures import End, end_of, end_of_value, marker, revoked
 from leveret.celery._packing import large_groups, unpacked

@@ -14,7 +14,7 @@ from leveret._admin.search import Filter
 from leveret._admin.waiting_jobs import cancel_matching
 from leveret._base.clock import now
 from leveret._tasks.publishing import connection_of
-from leveret._workflows import catching
+from leveret._workflows.replay import catching
 from leveret.testing import Engine
 
 

@@ -16,7 +16,7 @@ from leveret import current_job
 from leveret._admin.diagnose import why
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
-from leveret._workflows.versions import Version
+from leveret._workflows.journal.versions import Version
 from leveret.testing import Engine
 from support.processes import leveret as command
 

@@ -13,7 +13,7 @@ import leveret
 import pytest
 from leveret import current_job
 from leveret._handlers.coroutines import running_coroutines
-from leveret._workflows import insides
+from leveret._workflows.asyncio_support import internals
 from leveret.testing import Engine
 from support.event_loops import FACTORIES, LOOPS, MAKERS, app_with
 from support.processes import until
@@ -550,7 +550,7 @@ def test_a_python_whose_asyncio_has_other_insides_runs_no_step(app, monkeypatch)
     code = asyncio.gather.__code__
     renamed = [each.replace(co_qualname="other") if isinstance(each, type(code)) else each for each in code.co_consts]
     monkeypatch.setattr(asyncio.gather, "__code__", code.replace(co_consts=tuple(renamed)))
-    insides.check_insides.cache_clear()
+    internals.check_insides.cache_clear()
     assert ("cannot follow asyncio.gather in" in outcome(app, flow).message, done) == (True, [])
 
 

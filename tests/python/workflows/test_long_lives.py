@@ -15,7 +15,9 @@ from leveret._admin.diagnose import why
 from leveret._admin.waiting_jobs import run_now
 from leveret._jobs.steps_format import FAILED, STEP
 from leveret._tasks.publishing import connection_of
-from leveret._workflows import child_jobs, kept, steps
+from leveret._workflows import steps
+from leveret._workflows.children import groups
+from leveret._workflows.journal import entries
 from leveret.testing import Engine
 
 DAY = 86_400
@@ -61,7 +63,7 @@ def client_of(app):
 
 def restart(monkeypatch):
     """Make the process forget what it knows of jobs, as a deployment does."""
-    monkeypatch.setattr(kept, "_memory", kept._Memory())  # noqa: SLF001
+    monkeypatch.setattr(entries, "_memory", entries._Memory())  # noqa: SLF001
 
 
 def death_of(job):
@@ -255,7 +257,7 @@ def test_the_name_of_a_remembered_call_cannot_be_used_twice(app):
 
 
 @pytest.mark.parametrize(
-    ("module", "size"), [(child_jobs, "_LARGEST_COPY"), (child_jobs, "_MOST_COPIED"), (kept, "_MOST_REMEMBERED")]
+    ("module", "size"), [(groups, "_LARGEST_COPY"), (groups, "_MOST_COPIED"), (entries, "_MOST_REMEMBERED")]
 )
 def test_calls_go_on_beyond_what_is_copied_and_remembered(app, monkeypatch, module, size):
     monkeypatch.setattr(module, size, 500)
@@ -300,7 +302,7 @@ def gate(app):
         client_of(app).keep_entry("job a/1 0", "a/1", key, value, **how)
 
     def run(client=None):
-        return kept.Kept(connection_of(app), client or client_of(app), "job a/1 0")
+        return entries.Kept(connection_of(app), client or client_of(app), "job a/1 0")
 
     with app:
         for number in range(60):

@@ -17,7 +17,8 @@ from leveret import current_job
 from leveret._base.clock import now
 from leveret._jobs.steps_format import entries, last_gates
 from leveret._tasks.publishing import connection_of
-from leveret._workflows import room, steps
+from leveret._workflows import steps
+from leveret._workflows.journal import quota
 from leveret.testing import Engine
 from support.processes import until
 
@@ -195,7 +196,7 @@ def test_steps_have_a_size_in_all(app, calls):
 
 
 def test_a_job_has_a_limited_number_of_waits(app, monkeypatch):
-    monkeypatch.setattr(room, "_MOST_STEPS", 3)
+    monkeypatch.setattr(quota, "_MOST_STEPS", 3)
     late = app.task(name="late")(lambda: None)
 
     def flow():

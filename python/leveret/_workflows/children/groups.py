@@ -25,19 +25,19 @@ from leveret._jobs.steps_format import ENDED, RESULT, STEP, Step, read_step
 from leveret._structs import Gate
 from leveret._types.objects import MOST_CLASSES
 from leveret._types.signature import is_hashable
-from leveret._workflows.child_ends import each_child, read_copy, read_ends, read_few, write_copy
-from leveret._workflows.child_limits import SharedLimit, inherited_headers, shared_limits
+from leveret._workflows.asyncio_support.divergence import with_blocks
+from leveret._workflows.children.ends import each_child, read_copy, read_ends, read_few, write_copy
+from leveret._workflows.children.limits import SharedLimit, inherited_headers, shared_limits
 from leveret._workflows.store_threads import to_store_thread
 from leveret._workflows.waiting import final
 from leveret._workflows.waits import check_may_wait, deadline, timeout_of
-from leveret._workflows.ways import with_blocks
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator
     from contextlib import AbstractContextManager
 
     from leveret._jobs.step_values import Codec
-    from leveret._workflows.child_ends import End
+    from leveret._workflows.children.ends import End
     from leveret._workflows.steps import Steps
     from leveret._workflows.waits import Timeout
 

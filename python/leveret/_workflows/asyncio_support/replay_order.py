@@ -12,13 +12,13 @@ import math
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from leveret._workflows.branches import here, left_behind, tick
-from leveret._workflows.timers import seconds_left
+from leveret._workflows.asyncio_support.branches import here, left_behind, tick
+from leveret._workflows.asyncio_support.timers import seconds_left
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
-    from leveret._workflows.failures import Call
+    from leveret._workflows.replay.failures import Call
 
 __all__ = ["LAST", "Turns"]
 

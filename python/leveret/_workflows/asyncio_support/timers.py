@@ -15,10 +15,10 @@ from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from leveret._workflows.blocks import Block, Blocks, run_blocks
-from leveret._workflows.branches import here, make_task, tick, watched
-from leveret._workflows.insides import EXPIRING
-from leveret._workflows.places import stack_of
+from leveret._workflows.asyncio_support.branches import here, make_task, tick, watched
+from leveret._workflows.asyncio_support.call_sites import stack_of
+from leveret._workflows.asyncio_support.internals import EXPIRING
+from leveret._workflows.asyncio_support.timeout_scopes import Block, Blocks, run_blocks
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

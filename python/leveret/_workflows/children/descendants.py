@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from leveret._base.job_ids import is_made
 from leveret._jobs.steps_format import SPARED, entries
-from leveret._workflows.child_ends import each_child
+from leveret._workflows.children.ends import each_child
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

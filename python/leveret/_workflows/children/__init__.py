@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from datetime import timedelta
 
     from leveret._jobs.job import Ended
-    from leveret._workflows.child_jobs import Group
+    from leveret._workflows.children.groups import Group
 
 __all__ = ["MONTH", "Children"]
 
@@ -75,13 +75,13 @@ class Children(Generic[R]):
 
     def ends_async(self, timeout: float | timedelta | None = MONTH) -> _Later[Ended[R]]:
         """Do what `ends` does, without blocking the event loop. Use it in `async for`, or await it for a list."""
-        from leveret._workflows.child_jobs import Later
+        from leveret._workflows.children.groups import Later
 
         return Later(self._group, self._group.ends, timeout)
 
     def results_async(self, timeout: float | timedelta | None = MONTH) -> _Later[R]:
         """Do what `results` does, without blocking the event loop. Use it in `async for`, or await it for a list."""
-        from leveret._workflows.child_jobs import Later
+        from leveret._workflows.children.groups import Later
 
         return Later(self._group, self._group.results, timeout)
 

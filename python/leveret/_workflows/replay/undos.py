@@ -9,14 +9,14 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING
 
-from leveret._workflows.branches import is_within
+from leveret._workflows.asyncio_support.branches import is_within
+from leveret._workflows.journal.step_errors import KeptError, lost_class, read_error, with_error
 from leveret._workflows.lazy import lazy_property
-from leveret._workflows.step_errors import KeptError, lost_class, read_error, with_error
 from leveret._workflows.waiting import final
 
 if TYPE_CHECKING:
-    from leveret._workflows.branches import Branch
-    from leveret._workflows.failures import Call, Failures
+    from leveret._workflows.asyncio_support.branches import Branch
+    from leveret._workflows.replay.failures import Call, Failures
 
 __all__ = ["Undos"]
 

@@ -8,14 +8,14 @@ from contextvars import ContextVar
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from leveret._workflows.branches import here, tick
-from leveret._workflows.places import place_of
+from leveret._workflows.asyncio_support.branches import here, tick
+from leveret._workflows.asyncio_support.call_sites import place_of
 
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
 
-    from leveret._workflows.places import Stack
+    from leveret._workflows.asyncio_support.call_sites import Stack
 
 __all__ = ["Block", "Blocks", "blocks_around", "inside_step", "run_blocks"]
 

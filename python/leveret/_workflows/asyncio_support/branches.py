@@ -8,7 +8,7 @@ import weakref
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
-from leveret._workflows.insides import gatherer_of, gathers_of, is_in_race
+from leveret._workflows.asyncio_support.internals import gatherer_of, gathers_of, is_in_race
 
 if TYPE_CHECKING:
     from collections.abc import Callable

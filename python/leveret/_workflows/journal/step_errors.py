@@ -75,7 +75,7 @@ class KeptError(Step, omit_defaults=True):
     after: str = ""
     """For an exception from outside the steps, and for a cut: the name of the call before it."""
     places: list[str] = []  # noqa: RUF012 - msgspec copies it
-    """Of the blocks that have timed out before their first call: see leveret._workflows.ways."""
+    """Of the blocks that have timed out before their first call: see leveret._workflows.asyncio_support.divergence."""
     was_last: bool = False
     """What `CurrentJob.last_attempt` was."""
     repeats: int = 0

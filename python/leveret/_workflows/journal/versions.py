@@ -11,7 +11,7 @@ from leveret._workflows.mistakes import Mistake
 
 if TYPE_CHECKING:
     from leveret._core import Client
-    from leveret._workflows.kept import Kept
+    from leveret._workflows.journal.entries import Kept
 
 __all__ = ["Version"]
 

@@ -17,22 +17,22 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from leveret._workflows.blocks import blocks_around, run_blocks
-from leveret._workflows.branches import adopt, here, is_within, tick
-from leveret._workflows.failures import Call
-from leveret._workflows.insides import check_insides
+from leveret._workflows.asyncio_support.branches import adopt, here, is_within, tick
+from leveret._workflows.asyncio_support.internals import check_insides
+from leveret._workflows.asyncio_support.timeout_scopes import blocks_around, run_blocks
+from leveret._workflows.asyncio_support.timers import EARLY, Timer, last_timer, observe, timers_around, watch
 from leveret._workflows.lazy import lazy_property
-from leveret._workflows.timers import EARLY, Timer, last_timer, observe, timers_around, watch
+from leveret._workflows.replay.failures import Call
 from leveret._workflows.waiting import final
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from leveret._workflows.branches import Branch
-    from leveret._workflows.failures import Failures
-    from leveret._workflows.kept import Kept
-    from leveret._workflows.step_errors import KeptError
-    from leveret._workflows.turns import Turns
+    from leveret._workflows.asyncio_support.branches import Branch
+    from leveret._workflows.asyncio_support.replay_order import Turns
+    from leveret._workflows.journal.entries import Kept
+    from leveret._workflows.journal.step_errors import KeptError
+    from leveret._workflows.replay.failures import Failures
 
 __all__ = ["Timeouts"]
 

@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING, Protocol
 
 from leveret._base.blocking import new_lock
 from leveret._jobs.steps_format import STEP, UNTIL
-from leveret._workflows.kept import BYTES
+from leveret._workflows.journal.entries import BYTES
 
 if TYPE_CHECKING:
     from leveret._jobs.steps_format import Kind
-    from leveret._workflows.kept import Kept
+    from leveret._workflows.journal.entries import Kept
 
 __all__ = ["Room"]
 

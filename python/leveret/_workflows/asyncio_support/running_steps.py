@@ -9,12 +9,12 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from leveret._workflows.timers import seconds_left, timers_around
+from leveret._workflows.asyncio_support.timers import seconds_left, timers_around
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
-    from leveret._workflows.timers import Timer
+    from leveret._workflows.asyncio_support.timers import Timer
 
 __all__ = ["RunningSteps"]
 

@@ -7,7 +7,7 @@ the next run tries again.
 
 Three kinds of failure have no name of their own. They get that of a step, with a tab and `wait N` for the N-th wait for
 its children, `timeout N` if the N-th timeout around it has ended after it and before the next call, or `cut N` for the
-N-th cut of a block that begins with it: see leveret._workflows.timeouts.
+N-th cut of a block that begins with it: see leveret._workflows.asyncio_support.timeouts.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ import msgspec
 from leveret._base.blocking import new_lock
 from leveret._base.errors import BrokerUnavailable, JobFailed, SoftTimeLimit, TimedOut
 from leveret._jobs.steps_format import FAILED, STEP
-from leveret._workflows.branches import here, is_older_sibling, is_within, tick
+from leveret._workflows.asyncio_support.branches import here, is_older_sibling, is_within, tick
+from leveret._workflows.journal.step_errors import KeptError, lost_class, read_entry, with_error
 from leveret._workflows.lazy import lazy_property
 from leveret._workflows.mistakes import Mistake
-from leveret._workflows.step_errors import KeptError, lost_class, read_entry, with_error
 from leveret._workflows.waiting import final, leaves
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from leveret._workflows.kept import Kept
-    from leveret._workflows.room import Room
-    from leveret._workflows.timers import Timer
+    from leveret._workflows.asyncio_support.timers import Timer
+    from leveret._workflows.journal.entries import Kept
+    from leveret._workflows.journal.quota import Room
 
 __all__ = ["Call", "Failures"]
 
@@ -261,7 +261,7 @@ class Failures:
                 self._check_way(failure, call)
             for failure in due:
                 if failure.call.method == "timeout" and not failure.stored and self._steps.read(call.key) is not None:
-                    continue  # only a new call shows whether the run may go on from it: see leveret._workflows.ways
+                    continue  # only a new call shows whether the run may go on from it: see `Ways`
                 with self._lock:
                     if self._by_name.get(failure.call.name) is not failure or failure.hold >= call.hold:
                         continue

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any, Protocol
 from leveret._base.clock import now
 from leveret._base.errors import JobCancelled, JobExpired, JobFailed, RetryAfter, TimedOut
 from leveret._jobs.steps_format import BEFORE_UNDO, CATCHES, CAUGHT, PASSED, SPARED, STEP, UNDOES
-from leveret._workflows.blocks import inside_step
-from leveret._workflows.branches import are_others_alive, here, is_older_sibling, tick
-from leveret._workflows.descendants import cancel_unless_spared, cancelled_children, unfinished_groups
+from leveret._workflows.asyncio_support.branches import are_others_alive, here, is_older_sibling, tick
+from leveret._workflows.asyncio_support.timeout_scopes import inside_step
+from leveret._workflows.children.descendants import cancel_unless_spared, cancelled_children, unfinished_groups
 from leveret._workflows.mistakes import Mistake
 from leveret._workflows.store_threads import to_store_thread
 from leveret._workflows.waiting import final, leaves
@@ -30,10 +30,10 @@ if TYPE_CHECKING:
     from leveret._base.errors import Waiting
     from leveret._core import Client, JobProbe
     from leveret._structs import Gate
-    from leveret._workflows.branches import Branch
-    from leveret._workflows.failures import Call
-    from leveret._workflows.kept import Kept
-    from leveret._workflows.versions import Version
+    from leveret._workflows.asyncio_support.branches import Branch
+    from leveret._workflows.journal.entries import Kept
+    from leveret._workflows.journal.versions import Version
+    from leveret._workflows.replay.failures import Call
 
 __all__ = ["Catch", "pending_end"]
 

@@ -4,7 +4,7 @@
   Until a later run has met that call, no new call is the first in such a block: it times out again.
 - Each step is kept with the blocks around it. A run fails if a new timeout has taken it past such a step.
 
-So a block without calls binds no run. leveret._workflows.timeouts repeats the timeouts that have followed a call.
+So a block without calls binds no run. `Timeouts` repeats the timeouts that have followed a call.
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ import msgspec
 
 from leveret._base.blocking import new_lock
 from leveret._jobs.steps_format import STEP
-from leveret._workflows.blocks import blocks_around, inside_step, run_blocks
-from leveret._workflows.branches import is_older_sibling, is_within
+from leveret._workflows.asyncio_support.branches import is_older_sibling, is_within
+from leveret._workflows.asyncio_support.call_sites import may_be_same
+from leveret._workflows.asyncio_support.replay_order import LAST
+from leveret._workflows.asyncio_support.timeout_scopes import blocks_around, inside_step, run_blocks
+from leveret._workflows.asyncio_support.timers import EARLY
+from leveret._workflows.journal.step_errors import KeptError, with_error
 from leveret._workflows.lazy import lazy_property
-from leveret._workflows.places import may_be_same
-from leveret._workflows.step_errors import KeptError, with_error
-from leveret._workflows.timers import EARLY
-from leveret._workflows.turns import LAST
 from leveret._workflows.waiting import leaves
 
 if TYPE_CHECKING:
     from leveret._core import Client
-    from leveret._workflows.blocks import Block
-    from leveret._workflows.branches import Branch
-    from leveret._workflows.failures import Call, Failures
-    from leveret._workflows.kept import Kept
-    from leveret._workflows.turns import Turns
+    from leveret._workflows.asyncio_support.branches import Branch
+    from leveret._workflows.asyncio_support.replay_order import Turns
+    from leveret._workflows.asyncio_support.timeout_scopes import Block
+    from leveret._workflows.journal.entries import Kept
+    from leveret._workflows.replay.failures import Call, Failures
 
 __all__ = ["Ways", "with_blocks"]
 

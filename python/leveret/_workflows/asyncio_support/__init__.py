@@ -1,0 +1,1 @@
+"""What the event loop did around the calls of a job."""

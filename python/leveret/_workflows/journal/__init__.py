@@ -1,0 +1,1 @@
+"""What a job has stored, and how a run adds to it."""
