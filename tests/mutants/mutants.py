@@ -483,7 +483,7 @@ MUTANTS = (
     RuleMutant(
         "rule 8: a kept step runs again",
         "python/leveret/_workflows/step_functions.py",
-        "    if kept is not None:\n        return _value(steps, name, kept, codec)\n    began = now()\n    with",
+        "    if stored is not None:\n        return _value(steps, name, stored, codec)\n    began = now()\n    with",
         "    began = now()\n    with",
         rule=8,
     ),

@@ -212,8 +212,8 @@ class CurrentJob:
         Write `if job.version >= 2:` around steps that older jobs must leave out. It needs a broker that keeps steps.
         """
         steps = self._steps
-        with steps.noting_outage():
-            _ = steps.kept
+        with steps.recording_outage():
+            _ = steps.entries
         return steps.version.number
 
     @property

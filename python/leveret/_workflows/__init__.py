@@ -1,1 +1,1 @@
-"""How a running job keeps its steps, waits, and has children."""
+"""How a running job stores its steps, waits, and has children."""

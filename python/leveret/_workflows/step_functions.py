@@ -1,4 +1,4 @@
-"""Calls the functions of steps, and keeps their results. `CurrentJob` describes it for users."""
+"""Calls the functions of steps, and stores their results. `CurrentJob` describes it for users."""
 
 from __future__ import annotations
 
@@ -44,14 +44,16 @@ def _codec(steps: Steps, name: str, function: Any) -> Codec:
     return codec_of(returned_by(function) if steps.is_typed else Any)
 
 
-def _value(steps: Steps, name: str, kept: Step, codec: Codec) -> Any:
+def _value(steps: Steps, name: str, stored: Step, codec: Codec) -> Any:
     def returns(task: str) -> Any:
         known = steps.spec.app.tasks.get(task)
         return Any if known is None else known._spec.compiled().returns  # noqa: SLF001 - `spec_of` would close a circle of imports
 
-    if kept.children:  # earlier code has given the work to a child, and has kept the deadline of its wait
-        return Group(steps, name, kept, is_new=False).as_step(codec, MONTH)
-    return read_sent(kept.result, steps.connection, returns) if kept.sent else steps.value("step", name, kept, codec)
+    if stored.children:  # earlier code has given the work to a child, and has stored the deadline of its wait
+        return Group(steps, name, stored, is_new=False).as_step(codec, MONTH)
+    return (
+        read_sent(stored.result, steps.connection, returns) if stored.sent else steps.value("step", name, stored, codec)
+    )
 
 
 def _finish(steps: Steps, name: str, value: Any, codec: Codec, began: int) -> Any:
@@ -60,7 +62,7 @@ def _finish(steps: Steps, name: str, value: Any, codec: Codec, began: int) -> An
         raise steps.waiting("for another worker, because this one stops", now())
     if isinstance(value, Job | Jobs):
         data = write_sent(value)
-        return _value(steps, name, steps.keep_step("step", name, took + data[1:]) or read_step(data), codec)
+        return _value(steps, name, steps.put_step("step", name, took + data[1:]) or read_step(data), codec)
     try:
         data, back = codec.write(value)
     except (TypeError, ValueError) as error:
@@ -69,16 +71,16 @@ def _finish(steps: Steps, name: str, value: Any, codec: Codec, began: int) -> An
         # An `except Exception` would take it for a failure of the function.
         _log.warning("%s; the function has run", refusal, extra={"event": "step_not_kept"})
         raise refusal from None
-    earlier = steps.keep_step("step", name, took + data[1:])
+    earlier = steps.put_step("step", name, took + data[1:])
     return back if earlier is None else _value(steps, name, earlier, codec)
 
 
 def step(steps: Steps, name: str, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     """Do what `CurrentJob.step` describes."""
-    kept = steps.begin("step", name, for_result=True)
+    stored = steps.begin("step", name, for_result=True)
     codec = _codec(steps, name, function)
-    if kept is not None:
-        return _value(steps, name, kept, codec)
+    if stored is not None:
+        return _value(steps, name, stored, codec)
     began = now()
     with steps.begun():
         with steps.inside(name):
@@ -94,30 +96,30 @@ async def step_async(
 ) -> Any:
     """Do what `CurrentJob.step_async` describes."""
     if steps.caught:
-        kept = await to_store_thread(steps.begin, "step", name, for_result=True)
+        stored = await to_store_thread(steps.begin, "step", name, for_result=True)
     else:
-        kept = steps.begin("step", name, for_result=True)
+        stored = steps.begin("step", name, for_result=True)
     codec = _codec(steps, name, function)
-    if kept is not None and kept.children:
-        return await to_store_thread(_value, steps, name, kept, codec)
-    if kept is not None:
-        return _value(steps, name, kept, codec)
+    if stored is not None and stored.children:
+        return await to_store_thread(_value, steps, name, stored, codec)
+    if stored is not None:
+        return _value(steps, name, stored, codec)
     began = now()
 
     def in_thread() -> tuple[bool, Any]:
-        """Keep the result here, because the function goes on if its coroutine is cancelled."""
+        """Store the result here, because the function goes on if its coroutine is cancelled."""
         with steps.inside(name):
             value = function(*args, **kwargs)
         is_result = isinstance(value, Job | Jobs) or not inspect.isawaitable(value)  # awaiting a job waits for its end
         return (True, _finish(steps, name, value, codec, began)) if is_result else (False, cast("Any", value))
 
-    with steps.begun(), steps.turns.away():
+    with steps.begun(), steps.order.away():
         value = None
         if not inspect.iscoroutinefunction(function):
             async with steps.running.threads:
                 submit = _threads(os.getpid()).submit
-                is_kept, value = await steps.running.result_of(submit(copy_context().run, in_thread))
-            if is_kept:
+                is_stored, value = await steps.running.result_of(submit(copy_context().run, in_thread))
+            if is_stored:
                 return value
         with steps.inside(name):
             value = await (function(*args, **kwargs) if value is None else value)

@@ -24,15 +24,15 @@ from leveret._base.errors import (
 )
 from leveret._jobs.steps_format import STEP, Step, check_name, read_step
 from leveret._workflows.asyncio_support.branches import is_raced, left_behind
-from leveret._workflows.asyncio_support.divergence import Ways, with_blocks
-from leveret._workflows.asyncio_support.replay_order import LAST, Turns
+from leveret._workflows.asyncio_support.divergence import Divergence, with_scopes
+from leveret._workflows.asyncio_support.replay_order import LAST, ReplayOrder
 from leveret._workflows.asyncio_support.running_steps import RunningSteps
 from leveret._workflows.asyncio_support.timeout_scopes import inside_step
 from leveret._workflows.asyncio_support.timeouts import Timeouts
 from leveret._workflows.asyncio_support.timers import timers_around
-from leveret._workflows.journal.entries import Kept
-from leveret._workflows.journal.quota import Room
-from leveret._workflows.journal.step_errors import KeptError, read_error
+from leveret._workflows.journal.entries import Entries
+from leveret._workflows.journal.quota import Quota
+from leveret._workflows.journal.step_errors import StoredError, read_error
 from leveret._workflows.journal.versions import Version
 from leveret._workflows.mistakes import Mistake
 from leveret._workflows.progress import HeldProgress
@@ -59,7 +59,7 @@ _OUTAGES = (BrokerUnavailable, PublishUnknown)
 _INTERRUPTIONS = (asyncio.CancelledError, SoftTimeLimit, JobCancelled, GeneratorExit)
 _DOING = {"step": "run the step", "sleep": "sleep", "receive": "receive", "start": "start the children"}
 _KINDS: dict[str, Any] = {"undo": "step", "call": "start"}
-"""For the methods that keep steps of another kind than their name."""
+"""For the methods that store steps of another kind than their name."""
 _SPARE = 0.25
 """Seconds of a worker's grace in which no step begins."""
 
@@ -89,7 +89,7 @@ class Steps:
         self.gate, self.first_since, self.since = used
         self.connection: Connection = spec.worker_connection()
         self.advanced = False
-        """Whether this run has kept a new step."""
+        """Whether this run has stored a new step."""
         self.outages: list[BaseException] = []
         """The errors that the store has caused. They do not count either."""
         self._of_functions: list[BaseException] = []
@@ -102,38 +102,37 @@ class Steps:
         self.version = Version(self, spec.policy.version)
         self._names: set[str] = set()
         self.catch = Catch(self, probe, self._names, is_on=spec.policy.catches_cancel)
-        self.room = Room(self)
+        self.quota = Quota(self)
         self.is_typed: bool = spec.typed
         self.running = RunningSteps(probe.grace_left)
         self.copies: dict[str, bytes] = {}
         """The newest `result` entry, until it is stored."""
         self.mistakes: set[Mistake] = set()
         self._undos = Undos(self.failures)
-        self._timeouts = Timeouts(self.failures, lambda: self._kept)
+        self._timeouts = Timeouts(self.failures, lambda: self._entries)
         self._going: set[Call] = set()
         self._seems_last = False
-        """Whether `last_attempt` is set only because it was when a kept failure was first raised."""
+        """Whether `last_attempt` is set only because it was when a stored failure was first raised."""
         self._raised: dict[Waiting, Call] = {}
         """By coroutines that were not cancelled before they could pass it on."""
         self._probe = probe
         self._lock = new_lock()
         self._reading = new_lock()
-        self._kept: Kept | None = None
-        self._ways = Ways(self, self._names)
+        self._entries: Entries | None = None
+        self._divergence = Divergence(self, self._names)
         self._why = ""  # the text of `wait`
         self._mark = object()
         """The value of `_stopped` for this run."""
         self._last_attempt: bool = job.last_attempt
-        starts_once = probe.starts_once() or spec.settings.max_crashes == 1
-        self.never_twice = starts_once and job.last_attempt and job.retry_count == 0
-        self._turns: dict[asyncio.AbstractEventLoop, Turns] = {}
+        self.never_twice = (probe.starts_once() or spec.settings.max_crashes == 1) and job.last_attempt and job.retry_count == 0
+        self._orders: dict[asyncio.AbstractEventLoop, ReplayOrder] = {}
         self._is_ending = False
         self._progress = HeldProgress(probe)
 
     def prepare_undo(self) -> None:
         """Do what `Catch.prepare` does."""
         try:
-            with self.noting_outage():
+            with self.recording_outage():
                 self.catch.prepare()
         except Waiting as waiting:
             self._stop(waiting)
@@ -145,17 +144,17 @@ class Steps:
         """Call an operation for the method of `CurrentJob` or `Children`. `name` is that of its step."""
         warn_of_blocking(method)
         call = self._call(method, name)
-        self.catch.note(call)
-        self._timeouts.note_begin(call.name)  # a coroutine may wait for this thread
+        self.catch.record(call)
+        self._timeouts.record_begin(call.name)  # a coroutine may wait for this thread
         try:
-            with self._noting(call):
+            with self._recording(call):
                 self.catch.announce()
-                if self._ways.is_due(call):
-                    self._ways.go_on(call)
-                self.failures.keep(call, self.failures.due(call))
+                if self._divergence.is_due(call):
+                    self._divergence.go_on(call)
+                self.failures.store_due(call, self.failures.due(call))
                 if cause := self._meet(call):
                     self.failures.store(*cause)
-                self._ways.enter(call)
+                self._divergence.enter(call)
                 self._raise_earlier(call)
                 if self._timeouts.ahead and self.read(call.key) is None:
                     self._timeouts.check_new(call)
@@ -168,38 +167,40 @@ class Steps:
     async def awaiting(self, operation: Callable[..., Awaitable[T]], *args: Any, method: str, name: Any) -> T:
         """Await an operation, and then end the timeouts around it that an earlier run saw end before its next call."""
         self._timeouts.enter()
-        call, turns = self._call(method, name, timers_around()), self.turns
-        self.catch.note(call)
-        self._timeouts.note_begin(call.name, call.timers)
+        call, order = self._call(method, name, timers_around()), self.order
+        self.catch.record(call)
+        self._timeouts.record_begin(call.name, call.timers)
         was_raced = is_raced(call.branch)  # nothing waits for an eager task yet
         try:
-            with self._noting(call):
-                return await self._await(call, turns, operation, args)
+            with self._recording(call):
+                return await self._await(call, order, operation, args)
         finally:
             if inside_step.get() is None and (was_raced or is_raced(call.branch)):
                 self.mistakes.add(Mistake.raced_steps)
-            await self._timeouts.leave(call, turns)
+            await self._timeouts.leave(call, order)
 
-    async def _await(self, call: Call, turns: Turns, operation: Callable[..., Awaitable[T]], args: Sequence[Any]) -> T:
-        """Await an operation. If it has to wait, other operations finish first, so that their steps are kept."""
-        with turns.calling(call):
+    async def _await(
+        self, call: Call, order: ReplayOrder, operation: Callable[..., Awaitable[T]], args: Sequence[Any]
+    ) -> T:
+        """Await an operation. If it has to wait, other operations finish first, so that their steps are stored."""
+        with order.calling(call):
             try:
-                await self._prepare(call, turns)
+                await self._prepare(call, order)
                 return await operation(*args)
             except Waiting as raised:
                 waiting, call.has_waited = raised, True
             except Exception as error:
-                is_found = call.has_found(error) and call.earlier is None and self._is_replaying(turns)
+                is_found = call.has_found(error) and call.earlier is None and self._is_replaying(order)
                 if call.branch and self.catch.is_own(error):
-                    with turns.away():
+                    with order.away():
                         await self.catch.let_branches_pass()
                 if is_found or self.catch.is_own(error):
-                    await turns.take(LAST)
+                    await order.take(LAST)
                 raise
         self._raised[waiting] = call
         if inside_step.get() is None:  # otherwise a step around this call is among them, and cannot finish first
             try:
-                await turns.let_others_finish()
+                await order.let_others_finish()
             except asyncio.CancelledError:
                 del self._raised[waiting]
                 raise
@@ -212,48 +213,48 @@ class Steps:
         finally:
             del waiting  # its traceback would keep this frame in a circle
 
-    def _is_replaying(self, turns: Turns) -> bool:
-        """Tell whether a kept failure may still be on its way to the handler. What is new comes after it."""
-        return bool(self.failures.unmet) or turns.is_ordering
+    def _is_replaying(self, order: ReplayOrder) -> bool:
+        """Return whether a stored failure may still be on its way to the handler. What is new comes after it."""
+        return bool(self.failures.unmet) or order.is_ordering
 
-    async def _prepare(self, call: Call, turns: Turns) -> None:
-        """Keep the failures on which a call depends, and wait for its turn. Raise what it has raised before."""
+    async def _prepare(self, call: Call, order: ReplayOrder) -> None:
+        """Store the failures on which a call depends, and wait for its turn. Raise what it has raised before."""
         failures = self.failures
         if self.catch.must_announce:
             await to_store_thread(self.catch.announce)
-        if self._ways.is_due(call):
-            await turns.take(0)  # other branches meet their kept steps
-            await to_store_thread(self._ways.go_on, call)
+        if self._divergence.is_due(call):
+            await order.take(0)  # other branches meet their stored steps
+            await to_store_thread(self._divergence.go_on, call)
         if (due := failures.due(call)) is not None:
-            await to_store_thread(failures.keep, call, due)
+            await to_store_thread(failures.store_due, call, due)
         if not self.knows(call.key):
             await to_store_thread(self.read, call.key)
         if cause := self._meet(call):
             await to_store_thread(failures.store, *cause)
         if call.earlier is None and self.read(call.key) is None:
-            await self._ways.repeat(call, turns)
-            await self._prepare_new(call, turns)
+            await self._divergence.repeat(call, order)
+            await self._prepare_new(call, order)
         elif call.earlier is None and call.method == "step" and is_raced(call.branch):
             call.is_dropped = True  # if it is cancelled here
-            await turns.take(self.kept.times[call.name] * 1000)  # the winner of the race wins again
+            await order.take(self.entries.times[call.name] * 1000)  # the winner of the race wins again
             call.is_dropped = False
-        self._ways.enter(call)
+        self._divergence.enter(call)
         if call.earlier is not None:
-            await self._timeouts.repeat(call, call.earlier, turns)
+            await self._timeouts.repeat(call, call.earlier, order)
             self._raise_earlier(call)
         if self.catch.state:
             await to_store_thread(self.catch.meet, call)
 
-    def _meet(self, call: Call) -> tuple[str, KeptError] | None:
+    def _meet(self, call: Call) -> tuple[str, StoredError] | None:
         """Look up how a call has failed before, and do what `Undos.meet` does."""
         call.earlier = self.failures.earlier(call.name)
         self._timeouts.meet(call)
         if not call.name or inside_step.get() is not None:
             return None
-        kept = self.read(call.key)
-        if call.method in {"step", "undo"} and kept and kept.startswith(b'{"kind":"start"'):
+        stored = self.read(call.key)
+        if call.method in {"step", "undo"} and stored and stored.startswith(b'{"kind":"start"'):
             call.method = "call"  # it waits for the child that earlier code has sent
-        return self._undos.meet(call, is_new=call.earlier is None and kept is None)
+        return self._undos.meet(call, is_new=call.earlier is None and stored is None)
 
     def _raise_earlier(self, call: Call) -> None:
         if call.earlier is not None and not call.earlier.is_found:
@@ -261,20 +262,20 @@ class Steps:
                 self._seems_last = self.job.last_attempt = True
             raise read_error(call.earlier, call.name)
 
-    async def _prepare_new(self, call: Call, turns: Turns) -> None:
+    async def _prepare_new(self, call: Call, order: ReplayOrder) -> None:
         """Wait until a call that no run has finished may begin. No work of a failed `gather` follows an undo."""
         is_among_waits = call.is_undo and any(left_behind(each.branch) for each in self._raised.values())
-        if self._is_replaying(turns) or any(each.is_early for each in call.branch):
-            await turns.take(LAST)
+        if self._is_replaying(order) or any(each.is_early for each in call.branch):
+            await order.take(LAST)
             while self._timeouts.holds(LAST):  # a branch with the same turn has come to a timeout
-                await turns.take(LAST)
+                await order.take(LAST)
             self._check_going()
             self._timeouts.check_new(call)
         if inside_step.get() is not None:
             return
         if call.is_undo:
-            with turns.away():
-                if (await turns.finish_left_behind(undos=False) or is_among_waits) and not self.catch.follows(call):
+            with order.away():
+                if (await order.finish_left_behind(undos=False) or is_among_waits) and not self.catch.follows(call):
                     self.mistakes.add(Mistake.undo_among_branches)
                 await self.running.finish_given_up()
         elif 0 < left_behind(call.branch) < self.failures.undone_at and call.handled is None:
@@ -308,11 +309,11 @@ class Steps:
         return Call(method, name, timers)
 
     @contextmanager
-    def _noting(self, call: Call) -> Generator[None]:
-        """Note how a call fails."""
+    def _recording(self, call: Call) -> Generator[None]:
+        """Record how a call fails."""
         self._going.add(call)
         try:
-            with self.noting_outage(call.name):
+            with self.recording_outage(call.name):
                 yield
         except (Waiting, GeneratorExit):
             raise
@@ -321,28 +322,28 @@ class Steps:
             if call.is_dropped:
                 self._names.discard(call.name)
             elif call.name and error not in self.outages:
-                self.failures.note(call, error)
+                self.failures.record(call, error)
             raise
         finally:
             self._going.discard(call)
 
     @contextmanager
-    def noting_outage(self, name: str = "") -> Generator[None]:
-        """Note the error if the store cannot be reached inside a `with` block."""
+    def recording_outage(self, name: str = "") -> Generator[None]:
+        """Record the error if the store cannot be reached inside a `with` block."""
         try:
             yield
         except _OUTAGES as error:
             if error not in self._of_functions:
                 self.outages.append(error)
-                self.failures.note_outage(name, error)
+                self.failures.record_outage(name, error)
                 self.job.last_attempt = self.never_twice and not self.catch.state
             raise
 
     @property
-    def turns(self) -> Turns:
+    def order(self) -> ReplayOrder:
         """Those of the caller's event loop."""
         loop = asyncio.get_running_loop()
-        return self._turns.get(loop) or self._turns.setdefault(loop, Turns(loop, self._timeouts.holds))
+        return self._orders.get(loop) or self._orders.setdefault(loop, ReplayOrder(loop, self._timeouts.holds))
 
     def _stop(self, waiting: Waiting) -> None:
         _stopped.set(self._mark)
@@ -351,8 +352,8 @@ class Steps:
             for why, wait in (each.args for each in (waiting, *others)):
                 if self.wait is None or wait.due < self.wait.due:
                     self._why, self.wait = why, wait
-            if others and self.wait and self._kept:
-                idle = 0 if self.advanced else now() - (self._kept.changed or now())
+            if others and self.wait and self._entries:
+                idle = 0 if self.advanced else now() - (self._entries.changed or now())
                 self.wait = among(self.wait, [each.args[1] for each in (waiting, *others)], idle, now())
 
     def _check_going(self) -> None:
@@ -391,24 +392,26 @@ class Steps:
         return self.connection.client()
 
     @property
-    def kept(self) -> Kept:
-        """The job's entries. The first use reads them. Raises Unsupported if the broker keeps none, or as `Version`."""
-        if self._kept is None:
+    def entries(self) -> Entries:
+        """The job's entries. The first use reads them. Raises Unsupported if the broker has none, or as `Version`."""
+        if self._entries is None:
             with self._reading:
                 try:
-                    self._kept = self._kept or self.version.accept(Kept(self.connection, self.client, self.gate))
+                    self._entries = self._entries or self.version.accept(
+                        Entries(self.connection, self.client, self.gate)
+                    )
                 except Unsupported as error:
                     raise final(error) from None
-        return self._kept
+        return self._entries
 
     def knows(self, key: str) -> bool:
         """Return whether `find` returns without asking the store."""
-        return self._kept is not None and self._kept.knows(key)
+        return self._entries is not None and self._entries.knows(key)
 
     def read(self, key: str) -> bytes | None:
         """Return the value of an entry."""
-        kept = self.kept
-        return kept.values.get(key) if kept.knows(key) else kept.get(self.client, key)
+        stored = self.entries
+        return stored.values.get(key) if stored.knows(key) else stored.get(self.client, key)
 
     def find(self, key: str) -> Step | None:
         """Return an entry."""
@@ -417,20 +420,26 @@ class Steps:
 
     def replay_of(self, name: object, *, is_async: bool = False) -> Callable[[], Any] | None:
         """Return what parses the result of a `call` that this process has seen return, and use its name."""
-        if self._kept is None or type(name) is not str or (replay := self._kept.calls.get(name)) is None:
+        if self._entries is None or type(name) is not str or (replay := self._entries.calls.get(name)) is None:
             return None
-        if name in self._undos.ahead or name in self._ways.ahead or self._timeouts.ahead:
+        if name in self._undos.ahead or name in self._divergence.ahead or self._timeouts.ahead:
             return None
         if is_async:
             self._timeouts.pass_by(name)
         return replay if self._replays(name) else None
 
     def _replays(self, name: str) -> bool:
-        """Use the name of a kept step and return True, if `blocking` and `begin` would do nothing else.
+        """Use the name of a stored step and return True, if `blocking` and `begin` would do nothing else.
 
         A job with 1,000 calls does this 500,000 times.
         """
-        if self.wait or self.caught or inside_step.get() or name in self.kept.failed or not self.failures.are_settled:
+        if (
+            self.wait
+            or self.caught
+            or inside_step.get()
+            or name in self.entries.failed
+            or not self.failures.are_settled
+        ):
             return False
         with self._lock:
             if name in self._names:
@@ -439,29 +448,29 @@ class Steps:
         return True
 
     def begin(self, kind: Kind, name: str, *, for_result: bool = False) -> Step | None:
-        """Return the step of this name if it is kept. Otherwise make sure that there is room for it.
+        """Return the step of this name if it is stored. Otherwise make sure that there is room for it.
 
         `for_result`: the caller needs one result, whether a function or a child has given it.
         """
-        kept = self.find(STEP + name)
+        stored = self.find(STEP + name)
         self._close_caught()
-        if kept is None:
+        if stored is None:
             self._progress.catch_up()
             cleans_up = self.job._has_seen_cancellation and not self.catch.is_on  # noqa: SLF001 - its own steps
             if self._probe.cancelled() and not cleans_up:
                 raise self.cancellation()
             if kind == "step" and self._grace_is_short() and inside_step.get() is None and not self.is_ordered:
                 raise self.waiting("for another worker, because this one stops", now())
-            self.room.reserve(STEP, kind, name)
-            self.room.add_bytes(kind, name, 0)
-        return kept if kept is None or (for_result and kept.has_one_result) else self._of_kind(kept, kind, name)
+            self.quota.reserve(STEP, kind, name)
+            self.quota.add_bytes(kind, name, 0)
+        return stored if stored is None or (for_result and stored.has_one_result) else self._of_kind(stored, kind, name)
 
     def set_progress(self, report: str) -> None:
-        """Report progress, but not while the run repeats kept steps: it would go backwards."""
-        self._progress.report(report, len(self._names), self._kept)
+        """Report progress, but not while the run repeats stored steps: it would go backwards."""
+        self._progress.report(report, len(self._names), self._entries)
 
     def _grace_is_short(self) -> bool:
-        """Tell whether the worker stops, and might cut off a step that is somewhat slower than the slowest so far."""
+        """Return whether the worker stops, and might cut off a step that is somewhat slower than the slowest so far."""
         left = self._probe.grace_left()
         return left is not None and left / 1000 < 2 * self.running.longest + _SPARE
 
@@ -479,39 +488,39 @@ class Steps:
         """Return an error that no retry can change."""
         return final(error(f'cannot {_DOING[kind]} "{name}" of "{self.job.task}": {why}'))
 
-    def _of_kind(self, kept: Step, kind: Kind, name: str) -> Step:
-        if kept.kind != kind:
-            raise self.refusal(kind, name, f"an earlier run has used that name for job.{kept.kind}; choose another")
-        return kept
+    def _of_kind(self, stored: Step, kind: Kind, name: str) -> Step:
+        if stored.kind != kind:
+            raise self.refusal(kind, name, f"an earlier run has used that name for job.{stored.kind}; choose another")
+        return stored
 
     def write(self, key: str, value: bytes, *, failed: bool = False) -> bytes | None:
         """Store an entry, and return the value that was there first. Only a `failed` one is replaced."""
         self.version.store()
         return self.client.keep_entry(self.gate, self.id, key, value, failed)
 
-    def keep(self, key: str, value: Step) -> Step:
-        """Keep an entry, and return the one that was stored first."""
+    def put(self, key: str, value: Step) -> Step:
+        """Store an entry, and return the one that was stored first."""
         data = msgspec.json.encode(value)
         return read_step(self.write(key, data) or data)
 
-    def keep_step(self, kind: Kind, name: str, members: bytes) -> Step | None:
-        """Keep a JSON object as a step. Return the step of another run if that was first."""
-        data = b'{"kind":"%s",%s' % (kind.encode(), with_blocks(members)[1:])
-        self.room.add_bytes(kind, name, len(data))
+    def put_step(self, kind: Kind, name: str, members: bytes) -> Step | None:
+        """Store a JSON object as a step. Return the step of another run if that was first."""
+        data = b'{"kind":"%s",%s' % (kind.encode(), with_scopes(members)[1:])
+        self.quota.add_bytes(kind, name, len(data))
         earlier = self.write(STEP + name, data)
         self.advance()
         return None if earlier is None else self._of_kind(read_step(earlier), kind, name)
 
     def advance(self) -> None:
-        """Note that this run has kept a new step, so that its failure does not count."""
+        """Record that this run has stored a new step, so that its failure does not count."""
         self._probe.kept_step()
         if not self.never_twice:
             self.advanced, self.job.last_attempt = True, False
 
-    def value(self, kind: Kind, name: str, kept: Step, codec: Codec) -> Any:
-        """Return the result of a kept step."""
+    def value(self, kind: Kind, name: str, stored: Step, codec: Codec) -> Any:
+        """Return the result of a stored step."""
         try:
-            return codec.read(kept)
+            return codec.read(stored)
         except TypeError as error:
             raise self.refusal(kind, name, f"what is kept has another type: {error}", ResultMismatch) from None
 
@@ -519,19 +528,19 @@ class Steps:
 
     @contextmanager
     def begun(self) -> Generator[None]:
-        """Note that a step runs during a `with` block."""
+        """Record that a step runs during a `with` block."""
         with self.running.one():
             self._check_going()  # the run may have ended while this call was at the store
             yield
 
     @contextmanager
     def inside(self, name: str) -> Generator[None]:
-        """Note that the function of a step runs during a `with` block."""
+        """Record that the function of a step runs during a `with` block."""
         token = inside_step.set(name)
         try:
             yield
         except BaseException as error:
-            self.room.forget()
+            self.quota.release_step()
             if isinstance(error, _OUTAGES) and error not in self.outages:
                 self._of_functions.append(error)
             raise
@@ -549,8 +558,8 @@ class Steps:
     async def finish_steps_async(self, error: BaseException | None) -> None:
         """Do what `finish_steps` does for a coroutine, also one that has returned. Middleware may have steps later."""
         if error is not None and self.catch.is_own(error):  # the other branches of a `gather` have their undos too
-            await self.turns.wait(LAST)
-            await self.turns.let_others_finish()
+            await self.order.wait(LAST)
+            await self.order.let_others_finish()
         self._is_ending = True
         try:
             if (waiting := wait_of(self.gate, error)) is not None:
@@ -559,17 +568,17 @@ class Steps:
                 if call and call.method not in {"step", "undo"} and not all(each.is_set for each in call.timers):
                     self.mistakes.add(Mistake.timeout_around_wait)  # that of a soft limit is still set
             elif error is None:
-                await self.turns.finish_left_behind(undos=True)
+                await self.order.finish_left_behind(undos=True)
             elif not isinstance(error, _INTERRUPTIONS):
                 await self.running.finish_async()
-                await self.turns.wait(0)  # for calls at the store, so that a retry finds their children
+                await self.order.wait(0)  # for calls at the store, so that a retry finds their children
         finally:
             self._is_ending = False
 
     def fail(self, error: BaseException) -> str:
         """End a run that has failed. Return why no retry can help, or nothing."""
         with suppress(*_OUTAGES):  # then the next run raises the failure again, and takes it back
-            self._ways.take_back(error)
+            self._divergence.take_back(error)
             return self.failures.judge(error)
         return ""
 
@@ -578,7 +587,7 @@ class Steps:
         if not self._going:
             self.failures.close()
             self._undos.close()
-            self._ways.close()
+            self._divergence.close()
             for each in (self.outages, self._of_functions, self._raised):
                 each.clear()
 

@@ -51,7 +51,7 @@ def leaves(error: Any) -> Iterator[BaseException]:
 
 
 def is_wait(error: BaseException | None) -> bool:
-    """Tell whether an exception says only that its job has to wait."""
+    """Return whether an exception says only that its job has to wait."""
     return all(isinstance(each, Waiting) for each in leaves(error))
 
 
@@ -70,5 +70,5 @@ def final(error: E) -> E:
 
 
 def is_final(error: BaseException) -> bool:
-    """Tell whether `final` has marked an exception, or one in its group."""
+    """Return whether `final` has marked an exception, or one in its group."""
     return any("_is_final" in vars(each) for each in leaves(error))

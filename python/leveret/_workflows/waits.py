@@ -49,32 +49,32 @@ def check_may_wait(steps: Steps, doing: str) -> None:
 
 
 def deadline(steps: Steps, kind: Kind, name: str, number: int, timeout: int, *, wants: Any = None) -> int:  # noqa: PLR0913 - the last is named
-    """Return when a wait times out. It is kept when the job first has to wait."""
+    """Return when a wait times out. It is stored when the job first has to wait."""
     key = f"{UNTIL}{number} {name}"
-    kept = steps.find(key)
-    if kept is None:
-        steps.room.reserve(UNTIL, kind, name)
-        kept = steps.keep(key, Step(until=now() + timeout, wants=wants))
-    return kept.until
+    stored = steps.find(key)
+    if stored is None:
+        steps.quota.reserve(UNTIL, kind, name)
+        stored = steps.put(key, Step(until=now() + timeout, wants=wants))
+    return stored.until
 
 
 def sleep(steps: Steps, name: str, time: float | timedelta | datetime) -> None:
     """Do what `CurrentJob.sleep` describes."""
     check_may_wait(steps, "sleep")
-    kept = steps.begin("sleep", name)
-    if kept is None:  # only now, because a later run may compute a negative time
+    stored = steps.begin("sleep", name)
+    if stored is None:  # only now, because a later run may compute a negative time
         try:
             until = moment(time, "time") if isinstance(time, datetime) else now() + milliseconds(time, "time")
         except (TypeError, ValueError) as error:
             raise steps.refusal("sleep", name, str(error), type(error)) from None
-        kept = steps.keep_step("sleep", name, b'{"until":%d}' % until) or Step(until=until)
+        stored = steps.put_step("sleep", name, b'{"until":%d}' % until) or Step(until=until)
     with steps.catch.waiting(name):
-        if now() < kept.until and steps.read(woken := WOKEN + name) is None:
-            raise steps.waiting(f'for the end of the sleep "{name}"', kept.until, keys=(woken, woken + "\x01"))
+        if now() < stored.until and steps.read(woken := WOKEN + name) is None:
+            raise steps.waiting(f'for the end of the sleep "{name}"', stored.until, keys=(woken, woken + "\x01"))
 
 
 def timeout_of(steps: Steps, kind: Kind, name: str, number: int, timeout: Timeout) -> int:
-    """Return a timeout in milliseconds. 0 if the deadline is kept: a later run may compute a negative one."""
+    """Return a timeout in milliseconds. 0 if the deadline is stored: a later run may compute a negative one."""
     try:
         return _CENTURY if timeout is None else milliseconds(timeout, "timeout")
     except (TypeError, ValueError) as error:
@@ -87,13 +87,13 @@ def timeout_of(steps: Steps, kind: Kind, name: str, number: int, timeout: Timeou
 def receive(steps: Steps, name: str, annotation: Any, timeout: Timeout, default: tuple[Any, ...]) -> Any:
     """Do what `CurrentJob.receive` describes. `default` is empty, or has the one value."""
     check_may_wait(steps, "receive")
-    kept = steps.begin("receive", name)
+    stored = steps.begin("receive", name)
     codec = codec_of(annotation)
-    if kept is None:
+    if stored is None:
         members = _told(steps, name, annotation, timeout_of(steps, "receive", name, 1, timeout))
-        kept = steps.keep_step("receive", name, members) or read_step(members)
-    if not kept.timed_out:
-        return steps.value("receive", name, kept, codec)
+        stored = steps.put_step("receive", name, members) or read_step(members)
+    if not stored.timed_out:
+        return steps.value("receive", name, stored, codec)
     if default:
         return default[0]
     why = "nobody has told it in time; pass default=… to go on without it, or give new jobs a longer timeout"
@@ -104,13 +104,13 @@ def _told(steps: Steps, name: str, annotation: Any, timeout: int) -> bytes:
     """Return what the job was told, or that the time is over, as a JSON object. Otherwise raise `Waiting`."""
     gate = f"told {steps.id}"
     first, behind = first_told(name, steps.first_since), f"{name}\x0b"
-    kept = steps.find(f"{UNTIL}1 {name}")
+    stored = steps.find(f"{UNTIL}1 {name}")
     wrong, refused = None, 0
     for key, value, _, told_at in entries(steps.client, gate, first, limit=1):
         if key >= name + WAKE_UP:
             behind = min(key, behind)
             break
-        is_late = wrong is None and kept is not None and told_at > kept.until  # a correction is never too late
+        is_late = wrong is None and stored is not None and told_at > stored.until  # a correction is never too late
         if is_late or value == _TIMED_OUT:
             return _TIMED_OUT
         try:

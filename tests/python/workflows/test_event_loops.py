@@ -550,7 +550,7 @@ def test_a_python_whose_asyncio_has_other_insides_runs_no_step(app, monkeypatch)
     code = asyncio.gather.__code__
     renamed = [each.replace(co_qualname="other") if isinstance(each, type(code)) else each for each in code.co_consts]
     monkeypatch.setattr(asyncio.gather, "__code__", code.replace(co_consts=tuple(renamed)))
-    internals.check_insides.cache_clear()
+    internals.check_internals.cache_clear()
     assert ("cannot follow asyncio.gather in" in outcome(app, flow).message, done) == (True, [])
 
 

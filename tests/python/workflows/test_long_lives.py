@@ -302,7 +302,7 @@ def gate(app):
         client_of(app).keep_entry("job a/1 0", "a/1", key, value, **how)
 
     def run(client=None):
-        return entries.Kept(connection_of(app), client or client_of(app), "job a/1 0")
+        return entries.Entries(connection_of(app), client or client_of(app), "job a/1 0")
 
     with app:
         for number in range(60):

@@ -74,14 +74,14 @@ def _branch_of(task: asyncio.Task[Any]) -> Branch:
         branch = _below(_inherited.get() if parent is None else _branch_of(parent))
     if branch:
         branch[-1].is_early = True
-    return _note(task, branch)
+    return _register(task, branch)
 
 
 def _below(above: Branch) -> Branch:
     return (*above, Fork())[:_DEEPEST]
 
 
-def _note(task: asyncio.Task[Any], branch: Branch) -> Branch:
+def _register(task: asyncio.Task[Any], branch: Branch) -> Branch:
     if branch and branch[-1].task is None:
         branch[-1].task = weakref.ref(task)
     return _branches.setdefault(task, branch)
@@ -89,11 +89,11 @@ def _note(task: asyncio.Task[Any], branch: Branch) -> Branch:
 
 def adopt(task: asyncio.Task[Any]) -> Branch:
     """Return the branch of a task that was made before its loop was watched."""
-    return _note(task, _below(_inherited.get()) if gathers_of(task) else _inherited.get())
+    return _register(task, _below(_inherited.get()) if gathers_of(task) else _inherited.get())
 
 
 def make_task(loop: asyncio.AbstractEventLoop, create: Callable[[], asyncio.Task[Any]], context: Any) -> Any:
-    """Note the task that `create` returns. One that a callback starts in a given context continues that context."""
+    """Record the task that `create` returns. One that a callback starts in a given context continues that context."""
     goes_on = None if asyncio.current_task(loop) else context
     branch: Branch = _below(here()) if goes_on is None else goes_on.get(_inherited, ())
     if not branch and loop.get_task_factory() is None:  # the short way for the task of each job
@@ -102,7 +102,7 @@ def make_task(loop: asyncio.AbstractEventLoop, create: Callable[[], asyncio.Task
     _branches[loop] = branch
     token = _inherited.set(branch)
     try:
-        _note(task := create(), branch)
+        _register(task := create(), branch)
         return task
     finally:
         _inherited.reset(token)
@@ -110,18 +110,18 @@ def make_task(loop: asyncio.AbstractEventLoop, create: Callable[[], asyncio.Task
 
 
 def is_older_sibling(of: Branch, at: int) -> bool:
-    """Tell whether the caller is in a task that ran next to a branch at some tick, and is not above it."""
+    """Return whether the caller is in a task that ran next to a branch at some tick, and is not above it."""
     return next((mine.made < at for mine, its in zip(here(), (*of, None), strict=False) if mine != its), False)
 
 
 def are_others_alive(since: int, known: list[Branch]) -> bool:
-    """Tell whether the loop has a task that was made after some tick, and is not above one of the `known` branches."""
+    """Return whether the loop has a task that was made after some tick, and is above none of the `known` branches."""
     alive = (_branches.get(task) for task in asyncio.all_tasks())
     return any(each and each[0].made > since and not any(is_within(its, each) for its in known) for each in alive)
 
 
 def is_within(inner: Branch, outer: Branch) -> bool:
-    """Tell whether a branch is another one, or below it."""
+    """Return whether a branch is another one, or below it."""
     return inner[: len(outer)] == outer
 
 
@@ -135,5 +135,5 @@ def left_behind(of: Branch) -> int:
 
 
 def is_raced(of: Branch) -> bool:
-    """Tell whether the handler waits for the first of several tasks, and one of them is in a branch."""
+    """Return whether the handler waits for the first of several tasks, and one of them is in a branch."""
     return any(is_in_race(fork.task and fork.task()) for fork in of)

@@ -1,4 +1,4 @@
-"""Names the place in the program at which a task sets a timer, so that a later run knows the timer again."""
+"""Names the call site in the program at which a task sets a timer, so that a later run knows the timer again."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     import asyncio
     from types import CodeType
 
-__all__ = ["Stack", "may_be_same", "place_of", "stack_of"]
+__all__ = ["Stack", "may_be_same", "site_of", "stack_of"]
 
 Stack = tuple[tuple["CodeType", int], ...]
 """The program's coroutines in a task, each with its line."""
@@ -29,7 +29,7 @@ def stack_of(task: asyncio.Task[Any]) -> Stack:
     return tuple(found)
 
 
-def place_of(stack: Stack) -> str:
+def site_of(stack: Stack) -> str:
     """Return three checksums: of the names of the functions, of their code, and of the lines in them."""
     names = [code.co_name for code, _ in stack]
     codes = [(zlib.crc32(code.co_code), zlib.crc32(code.co_linetable)) for code, _ in stack]
@@ -38,6 +38,6 @@ def place_of(stack: Stack) -> str:
 
 
 def may_be_same(one: str, other: str) -> bool:
-    """Compare two places. After a deployment has changed one of their functions, the lines say nothing."""
+    """Compare two call sites. After a deployment has changed one of their functions, the lines say nothing."""
     mine, its = one.split(), other.split()
     return one == other or (mine[0] == its[0] and mine[1] != its[1])

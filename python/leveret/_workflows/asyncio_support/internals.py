@@ -10,7 +10,7 @@ from typing import Any
 from leveret._base.errors import Unsupported
 from leveret._workflows.waiting import final
 
-__all__ = ["EXPIRING", "check_insides", "gatherer_of", "gathers_of", "is_in_race"]
+__all__ = ["EXPIRING", "check_internals", "gatherer_of", "gathers_of", "is_in_race"]
 
 EXPIRING = ("_on_timeout", "_release_waiter")
 """The callbacks of `asyncio.timeout`, and of `asyncio.wait_for` in Python 3.11."""
@@ -47,7 +47,7 @@ def gatherer_of(task: object) -> asyncio.Task[Any] | None:
 
 
 def is_in_race(task: object) -> bool:
-    """Tell whether something waits for the first of several tasks, and this is one of them."""
+    """Return whether something waits for the first of several tasks, and this is one of them."""
     return any(
         getattr(each, "__qualname__", "").startswith(("as_completed.", "_AsCompletedIterator."))
         or _variable(each, "_wait", "return_when") == asyncio.FIRST_COMPLETED
@@ -56,7 +56,7 @@ def is_in_race(task: object) -> bool:
 
 
 @cache
-def check_insides() -> None:
+def check_internals() -> None:
     """Raise Unsupported unless this module finds what it looks for. Call it in an event loop."""
     gathered, waited, completed = futures = [asyncio.Future[None]() for _ in range(3)]
     waiting = asyncio.wait([waited], return_when=asyncio.FIRST_COMPLETED)

@@ -1,7 +1,7 @@
 """Brings the coroutines of a run into the order of an earlier run.
 
-Kept steps take no time. So a kept failure could reach the handler before the branches next to it have passed what they
-had done, and a branch could begin a step before the failure has cancelled it. Each therefore waits for its turn.
+Stored steps take no time. So a stored failure could reach the handler before the branches next to it have passed what
+they had done, and a branch could begin a step before the failure has cancelled it. Each therefore waits for its turn.
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ if TYPE_CHECKING:
 
     from leveret._workflows.replay.failures import Call
 
-__all__ = ["LAST", "Turns"]
+__all__ = ["LAST", "ReplayOrder"]
 
 LAST = math.inf
 """The rank of those that go on together, after all others."""
 _QUIET = 32
 """Rounds of the event loop without a call of the job, after which no branch is on its way to one. An exception needs
 up to four rounds for each `gather` or `TaskGroup` that it leaves."""
-_LOOK_AGAIN = 0.001
-"""Seconds between two looks while a call is at the store, or a timeout is waited for."""
+_POLL_INTERVAL = 0.001
+"""Seconds between two polls while a call is at the store, or a timeout is waited for."""
 
 
-class Turns:
+class ReplayOrder:
     """The turns of one run in one event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, holds: Callable[[float], bool]) -> None:
-        """Create it. `holds` tells whether a rank must wait for a timeout."""
+        """Create it. `holds` returns whether a rank must wait for a timeout."""
         self.is_ordering = False
         """Whether somebody waits, or the effects of the last turn may still be on their way."""
         self._loop = loop
@@ -47,7 +47,7 @@ class Turns:
 
     @contextmanager
     def calling(self, call: Call) -> Generator[None]:
-        """Note a call during a `with` block. Nobody gets a turn while it is at the store."""
+        """Record a call during a `with` block. Nobody gets a turn while it is at the store."""
         done: asyncio.Future[None] = self._loop.create_future()
         self._calls[done] = call
         try:
@@ -59,7 +59,7 @@ class Turns:
 
     @contextmanager
     def away(self) -> Generator[None]:
-        """Note that a call is not at the store during a `with` block, so that it may take long."""
+        """Record that a call is not at the store during a `with` block, so that it may take long."""
         self._away += 1
         self._quiet = 0
         try:
@@ -95,13 +95,13 @@ class Turns:
         self._quiet = 0
         if not self.is_ordering:
             self.is_ordering = True
-            self._loop.call_soon(self._look)
+            self._loop.call_soon(self._poll)
         await turn
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         if len(self._calls) > self._away or (self._waiting and self._holds(self._waiting[0][0])):
             self._quiet = 0
-            self._loop.call_later(_LOOK_AGAIN, self._look)
+            self._loop.call_later(_POLL_INTERVAL, self._poll)
             return
         self._quiet += 1
         if self._quiet > _QUIET:
@@ -112,4 +112,4 @@ class Turns:
                     turn.set_result(None)
                 self.is_ordering = rank != LAST
         if self.is_ordering:
-            self._loop.call_soon(self._look)
+            self._loop.call_soon(self._poll)

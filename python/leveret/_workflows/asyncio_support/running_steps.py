@@ -49,7 +49,7 @@ class RunningSteps:
 
     @contextmanager
     def one(self) -> Generator[None]:
-        """Note that a step runs during a `with` block."""
+        """Record that a step runs during a `with` block."""
         done: Future[None] = Future()
         self._begun[done] = timers_around()
         began = time.monotonic()

@@ -1,4 +1,4 @@
-"""What a run's timers have enclosed and cancelled. It is noted from the handler's start, before it uses any step."""
+"""What a run's timers have enclosed and cancelled. It is recorded from the handler's start, before it uses any step."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from leveret._workflows.asyncio_support.branches import here, tick
-from leveret._workflows.asyncio_support.call_sites import place_of
+from leveret._workflows.asyncio_support.call_sites import site_of
 
 if TYPE_CHECKING:
     import asyncio
@@ -17,17 +17,17 @@ if TYPE_CHECKING:
 
     from leveret._workflows.asyncio_support.call_sites import Stack
 
-__all__ = ["Block", "Blocks", "blocks_around", "inside_step", "run_blocks"]
+__all__ = ["Scope", "Scopes", "inside_step", "run_scopes", "scopes_around"]
 
 inside_step: ContextVar[str | None] = ContextVar("leveret.step", default=None)
 """The name of the step whose function runs."""
-run_blocks: ContextVar[Blocks | None] = ContextVar("leveret.blocks", default=None)
+run_scopes: ContextVar[Scopes | None] = ContextVar("leveret.scopes", default=None)
 """Set once the handler's task has made a timer or another task."""
 _MOST_ENDED = 10_000
 """As many as a job may have steps. In a job without steps, nothing takes them out."""
 
 
-class Block:
+class Scope:
     """What a task, and the tasks below it, do while one of its timers is set."""
 
     handle: Callable[[], asyncio.Handle | None] | None = None
@@ -49,9 +49,9 @@ class Block:
         self.step = inside_step.get()
 
     @cached_property
-    def place(self) -> str:
+    def site(self) -> str:
         """What later runs know it by."""
-        return place_of(self.stack)
+        return site_of(self.stack)
 
     @property
     def is_open(self) -> bool:
@@ -60,14 +60,14 @@ class Block:
         return not (self.ended or handle is None or handle.cancelled())
 
     def end(self) -> None:
-        """Note that it has timed out."""
-        if not self.ended and (blocks := run_blocks.get()) is not None:
+        """Record that it has timed out."""
+        if not self.ended and (scopes := run_scopes.get()) is not None:
             self.ended = tick()
-            blocks.ended.append(self)
-            blocks.has_timed_out = True
+            scopes.ended.append(self)
+            scopes.has_timed_out = True
 
 
-class Blocks:
+class Scopes:
     """Those of a handler's task, and of the tasks below it."""
 
     has_timed_out = False
@@ -75,15 +75,15 @@ class Blocks:
     def __init__(self, task: asyncio.Task[Any] | None) -> None:
         """Begin without any. A task that the handler has made by `asyncio.Task` may not know the handler's."""
         self.task: Callable[[], asyncio.Task[Any] | None] = weakref.ref(task) if task else lambda: None
-        self.ended = deque[Block](maxlen=_MOST_ENDED)
-        self.newest: weakref.WeakKeyDictionary[object, dict[Stack, Block]] = weakref.WeakKeyDictionary()
-        """By task and place."""
+        self.ended = deque[Scope](maxlen=_MOST_ENDED)
+        self.newest: weakref.WeakKeyDictionary[object, dict[Stack, Scope]] = weakref.WeakKeyDictionary()
+        """By task and call site."""
 
 
-def blocks_around() -> list[Block]:
-    """Return the open blocks of the caller's task and those above it, without those around the caller's step."""
-    if (blocks := run_blocks.get()) is None:
+def scopes_around() -> list[Scope]:
+    """Return the open scopes of the caller's task and those above it, without those around the caller's step."""
+    if (scopes := run_scopes.get()) is None:
         return []
-    tasks = (blocks.task(), *(each.task and each.task() for each in here()))
-    found = (each for task in tasks if task for each in list(blocks.newest.get(task, {}).values()))
+    tasks = (scopes.task(), *(each.task and each.task() for each in here()))
+    found = (each for task in tasks if task for each in list(scopes.newest.get(task, {}).values()))
     return [each for each in found if each.is_open and each.step == inside_step.get()]

@@ -1,9 +1,9 @@
-"""Leads later runs to the timeouts from which an earlier run has gone on, although kept steps take no time.
+"""Leads later runs to the timeouts from which an earlier run has gone on, although stored steps take no time.
 
 A timeout of asyncio is ended early, at the call where it has ended before. Of any other, a run sees only a *cut*: a
-timer has led to the cancellation of a task that had made calls since. A cut is kept as a failure. A run that has come
-to the last call before it *owes* it: nothing new begins until the cut happens again, or until the run has met all kept
-steps without it. If neither happens in time, the job is dead.
+timer has led to the cancellation of a task that had made calls since. A cut is stored as a failure. A run that has come
+to the last call before it *owes* it: nothing new begins until the cut happens again, or until the run has met all
+stored steps without it. If neither happens in time, the job is dead.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from leveret._workflows.asyncio_support.branches import adopt, here, is_within, tick
-from leveret._workflows.asyncio_support.internals import check_insides
-from leveret._workflows.asyncio_support.timeout_scopes import blocks_around, run_blocks
+from leveret._workflows.asyncio_support.internals import check_internals
+from leveret._workflows.asyncio_support.timeout_scopes import run_scopes, scopes_around
 from leveret._workflows.asyncio_support.timers import EARLY, Timer, last_timer, observe, timers_around, watch
 from leveret._workflows.lazy import lazy_property
 from leveret._workflows.replay.failures import Call
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from leveret._workflows.asyncio_support.branches import Branch
-    from leveret._workflows.asyncio_support.replay_order import Turns
-    from leveret._workflows.journal.entries import Kept
-    from leveret._workflows.journal.step_errors import KeptError
+    from leveret._workflows.asyncio_support.replay_order import ReplayOrder
+    from leveret._workflows.journal.entries import Entries
+    from leveret._workflows.journal.step_errors import StoredError
     from leveret._workflows.replay.failures import Failures
 
 __all__ = ["Timeouts"]
@@ -39,7 +39,7 @@ __all__ = ["Timeouts"]
 _NAME = re.compile(r"(.*)\t(?:cut|timeout) \d+")
 
 
-def _patience(entry: KeptError) -> float:
+def _patience(entry: StoredError) -> float:
     """Return the seconds for which a run waits for a cancellation to happen again."""
     return 2 * entry.cancelled_after + 1
 
@@ -47,17 +47,17 @@ def _patience(entry: KeptError) -> float:
 class Timeouts:
     """Those of one run."""
 
-    def __init__(self, failures: Failures, kept: Callable[[], Kept | None]) -> None:
-        """Create it. `kept` returns the job's entries if they have been read."""
+    def __init__(self, failures: Failures, entries: Callable[[], Entries | None]) -> None:
+        """Create it. `entries` returns the job's entries if they have been read."""
         self._failures = failures
-        self._kept = kept
+        self._entries = entries
         self._calls: list[tuple[int, Branch, str]] = []
         self._cuts: set[tuple[Timer, Branch]] = set()
         self._counts = Counter[str]()
         self._tasks: weakref.WeakSet[asyncio.Task[Any]] = weakref.WeakSet()
         self._unseen_timer: Timer | None = None
         """Stands for the timers that were set before their loop was watched."""
-        self._owed: dict[str, tuple[KeptError, float, Branch]] = {}
+        self._owed: dict[str, tuple[StoredError, float, Branch]] = {}
         """Each with the time until which it is waited for."""
         self._met: set[str] = set()
 
@@ -65,37 +65,37 @@ class Timeouts:
 
     def enter(self) -> None:
         """Watch the caller's event loop, which the handler may have made itself."""
-        check_insides()
+        check_internals()
         if watch(asyncio.get_running_loop()):
             self._unseen_timer = Timer()
             for task in asyncio.all_tasks():
                 self._observe(task, adopt(task))
         self._observe(asyncio.current_task(), here())
 
-    def note_begin(self, name: str, timers: Sequence[Timer] = ()) -> None:
-        """Note a call, and observe the tasks that lead to it."""
+    def record_begin(self, name: str, timers: Sequence[Timer] = ()) -> None:
+        """Record a call, and observe the tasks that lead to it."""
         for timer in timers:
             timer.calls += 1
         branch = here()
         self._calls.append((tick(), branch, name))
         last_timer.set(None)
-        blocks = run_blocks.get()
-        for depth, task in enumerate((blocks.task if blocks else None, *(each.task for each in branch))):
+        scopes = run_scopes.get()
+        for depth, task in enumerate((scopes.task if scopes else None, *(each.task for each in branch))):
             self._observe(task() if task else None, branch[:depth])
 
     def _observe(self, task: Any, branch: Branch) -> None:
         if task is None or task in self._tasks:
             return
         self._tasks.add(task)
-        note = weakref.WeakMethod(self._note_cancel)
-        observe(task).then = lambda: noting(branch) if (noting := note()) else None
+        record = weakref.WeakMethod(self._record_cancel)
+        observe(task).then = lambda: method(branch) if (method := record()) else None
 
-    def _note_cancel(self, cancelled: Branch) -> None:
-        """Note a cut, if that is why the caller has cancelled a task."""
+    def _record_cancel(self, cancelled: Branch) -> None:
+        """Record a cut, if that is why the caller has cancelled a task."""
         timer, mine = last_timer.get(self._unseen_timer), here()
-        if timer is None or timer.when > time.monotonic() + EARLY or (timer.block and timer.block.is_repeated):
+        if timer is None or timer.when > time.monotonic() + EARLY or (timer.scope and timer.scope.is_repeated):
             return
-        if timer.owner is not None and (timer.calls or timer.between_calls):  # it is kept by its number
+        if timer.owner is not None and (timer.calls or timer.between_calls):  # it is stored by its number
             return
         if is_within(cancelled, mine) and self._cut(timer, mine, timer.made):
             return
@@ -103,7 +103,7 @@ class Timeouts:
             self._cut(timer, cancelled, (mine[len(cancelled)] if is_within(mine, cancelled) else cancelled[-1]).made)
 
     def _cut(self, timer: Timer, branch: Branch, since: int) -> bool:
-        """Note a cut, and return True, if a branch or its new tasks have made calls since a tick."""
+        """Record a cut, and return True, if a branch or its new tasks have made calls since a tick."""
         if (timer, branch) in self._cuts:
             return True
         names = [
@@ -116,68 +116,68 @@ class Timeouts:
             self._counts[names[0]] += 1
             call = self._pause(f"{names[0]}\tcut {self._counts[names[0]]}", timer)
             call.branch = branch
-            self._failures.note_cut(call, after=names[-1])
+            self._failures.record_cut(call, after=names[-1])
         return bool(names)
 
     def _pause(self, name: str, timer: Timer) -> Call:
         call = Call("timeout", name, [timer])
-        call.earlier, call.has_waited = self._failures.earlier(name) if self._kept() else None, True
-        if call.earlier is not None and timer.block is not None:
-            timer.block.may_end = True
+        call.earlier, call.has_waited = self._failures.earlier(name) if self._entries() else None, True
+        if call.earlier is not None and timer.scope is not None:
+            timer.scope.may_end = True
         return call
 
     # Timeouts of asyncio
 
     def pass_by(self, name: str) -> None:
-        """Note a kept call that takes no time, in a job without kept timeouts."""
+        """Record a stored call that takes no time, in a job without stored timeouts."""
         self.enter()
-        self.note_begin(name)
-        for block in blocks_around():
-            block.first = block.first or name
-        self._note_end(name, timers_around())
+        self.record_begin(name)
+        for scope in scopes_around():
+            scope.first = scope.first or name
+        self._record_end(name, timers_around())
 
-    def _note_end(self, name: str, timers: Sequence[Timer]) -> list[tuple[int, Timer]]:
-        """Note the last call in the blocks of timeouts. Return those that an earlier run saw end next, and when."""
+    def _record_end(self, name: str, timers: Sequence[Timer]) -> list[tuple[int, Timer]]:
+        """Record the last call in the scopes of timeouts. Return those that an earlier run saw end next, and when."""
         last_timer.set(None)
         over: list[tuple[int, Timer]] = []
-        for depth, timer in enumerate(timers if self._kept() else (), 1):
+        for depth, timer in enumerate(timers if self._entries() else (), 1):
             pause = f"{name}\ttimeout {depth}"
-            timer.between_calls = partial(self._note_timeout, pause, timer)
+            timer.between_calls = partial(self._record_timeout, pause, timer)
             if (earlier := self._failures.earlier(pause)) is not None:
                 over.append((earlier.at, timer))
         return over
 
-    def _note_timeout(self, name: str, timer: Timer) -> None:
-        self._failures.note(self._pause(name, timer), asyncio.CancelledError())
+    def _record_timeout(self, name: str, timer: Timer) -> None:
+        self._failures.record(self._pause(name, timer), asyncio.CancelledError())
 
-    async def leave(self, call: Call, turns: Turns) -> None:
+    async def leave(self, call: Call, order: ReplayOrder) -> None:
         """End the timeouts around a call that an earlier run saw end before its next call."""
         for timer in call.timers:
             timer.calls -= 1
-        for at, timer in self._note_end(call.name, call.timers):
-            with turns.calling(call):
-                await turns.take(at)
+        for at, timer in self._record_end(call.name, call.timers):
+            with order.calling(call):
+                await order.take(at)
             if timer.is_set:
                 timer.fire()
 
     @staticmethod
-    async def repeat(call: Call, earlier: KeptError, turns: Turns) -> None:
-        """Wait for the turn of a call's kept failure. If it was cancelled, wait until that happens again."""
+    async def repeat(call: Call, earlier: StoredError, order: ReplayOrder) -> None:
+        """Wait for the turn of a call's stored failure. If it was cancelled, wait until that happens again."""
         if not earlier.cancelled_after or earlier.timeout:
-            await turns.take(earlier.at)
+            await order.take(earlier.at)
         if earlier.cancelled_after:
             for timer in call.timers[earlier.timeout - 1 : earlier.timeout]:
                 if timer.is_set:
                     timer.fire()
-            with turns.away():
+            with order.away():
                 await asyncio.sleep(_patience(earlier))
 
     # Owing. The entries must have been read.
 
     @lazy_property
-    def ahead(self) -> dict[str, dict[str, KeptError]]:
-        """The kept timeouts, by the last call before them."""
-        found: dict[str, dict[str, KeptError]] = {}
+    def ahead(self) -> dict[str, dict[str, StoredError]]:
+        """The stored timeouts, by the last call before them."""
+        found: dict[str, dict[str, StoredError]] = {}
         for name in self._failures.unmet.copy():
             if (parts := _NAME.fullmatch(name)) and (entry := self._failures.earlier(name)):
                 found.setdefault(entry.after or parts[1], {})[name] = entry
@@ -185,10 +185,10 @@ class Timeouts:
 
     @lazy_property
     def _unmet_steps(self) -> set[str]:
-        return set(kept.times) if (kept := self._kept()) else set()
+        return set(entries.times) if (entries := self._entries()) else set()
 
     def meet(self, call: Call) -> None:
-        """Note that the run has come to a call."""
+        """Record that the run has come to a call."""
         if not self.ahead:
             return
         self._met.add(call.name)
@@ -198,14 +198,14 @@ class Timeouts:
             if name not in early:
                 self._owed[name] = entry, time.monotonic() + _patience(entry), call.branch
 
-    def _still_owed(self) -> list[tuple[KeptError, float, Branch]]:
+    def _still_owed(self) -> list[tuple[StoredError, float, Branch]]:
         for name, (entry, _, _) in self._owed.copy().items():
             if name not in self._failures.unmet or (entry.then in self._met and not self._unmet_steps):
                 self._owed.pop(name, None)
         return list(self._owed.values())
 
     def holds(self, rank: float) -> bool:
-        """Tell whether the turn of this rank must wait for a timeout."""
+        """Return whether the turn of this rank must wait for a timeout."""
         return any(entry.at < rank and time.monotonic() < until for entry, until, _ in self._still_owed())
 
     def check_new(self, call: Call) -> None:

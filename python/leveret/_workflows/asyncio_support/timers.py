@@ -1,4 +1,4 @@
-"""The hooks in an event loop, and what they note of its timers.
+"""The hooks in an event loop, and what they record of its timers.
 
 The loop keeps its task factory, and each timer calls its own callback. A callback runs in a copy of the context in
 which its timer was set, so there `last_timer` is that timer.
@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from leveret._workflows.asyncio_support.branches import here, make_task, tick, watched
 from leveret._workflows.asyncio_support.call_sites import stack_of
 from leveret._workflows.asyncio_support.internals import EXPIRING
-from leveret._workflows.asyncio_support.timeout_scopes import Block, Blocks, run_blocks
+from leveret._workflows.asyncio_support.timeout_scopes import Scope, Scopes, run_scopes
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -36,13 +36,13 @@ class Timer:
 
     handle: Callable[[], asyncio.Handle | None] | None = None
     """A weak reference, because the handle's context has this object."""
-    block: Block | None = None
+    scope: Scope | None = None
     when = 0.0
     """By `time.monotonic`."""
     has_fired = False
     """Known only for a timeout of asyncio."""
     calls = 0
-    """How many calls of the job are going on in its block."""
+    """How many calls of the job are going on in its scope."""
     between_calls: Callable[[], None] | None = None
     """Called if it fires while there are none."""
 
@@ -72,23 +72,23 @@ class Timer:
         last_timer.reset(token)
 
     def has_raised(self, error: BaseException) -> bool:
-        """Tell whether an exception is the TimeoutError of this timeout."""
+        """Return whether an exception is the TimeoutError of this timeout."""
         innermost = [frame for frame, _ in traceback.walk_tb(error.__traceback__)][-1:]
         return any(each is self.owner for frame in innermost for each in frame.f_locals.values())
 
 
 def timers_around() -> list[Timer]:
-    """Return the timers around the caller that kept failures count, the innermost first."""
+    """Return the timers around the caller that stored failures count, the innermost first."""
     return [each for each in reversed(_timers.get()) if each.is_set]
 
 
 def seconds_left(timers: Iterable[Timer]) -> float | None:
-    """Return when the first timer fires, or would have if its block had not been left."""
+    """Return when the first timer fires, or would have if its scope had not been left."""
     return min((0 if each.has_fired else max(0, each.when - time.monotonic()) for each in timers), default=None)
 
 
 class _Cancel:
-    """Stands for the method `cancel` of a task, and notes the block that has timed out."""
+    """Stands for the method `cancel` of a task, and records the scope that has timed out."""
 
     then: Callable[[], None] | None = None
 
@@ -101,17 +101,17 @@ class _Cancel:
         if task is None or not (self._earlier or partial(task.__class__.cancel, task))(*args, **kwargs):
             return False
         timer, caller, coroutine = last_timer.get(None), asyncio.current_task(task.get_loop()), task.get_coro()
-        if timer and timer.block and (timer.has_fired if timer.owner else timer.when <= time.monotonic() + EARLY):
-            timer.block.end()
+        if timer and timer.scope and (timer.has_fired if timer.owner else timer.when <= time.monotonic() + EARLY):
+            timer.scope.end()
         elif caller and inspect.iscoroutine(coroutine) and inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
-            Block(stack_of(caller)).end()  # a timeout with no time left needs no timer
+            Scope(stack_of(caller)).end()  # a timeout with no time left needs no timer
         if self.then is not None:
             self.then()
         return True
 
 
 def observe(task: Any) -> _Cancel:
-    """Note the cancellations of a task from now on."""
+    """Record the cancellations of a task from now on."""
     if not isinstance(task.cancel, _Cancel):
         task.cancel = _Cancel(task)
     return task.cancel
@@ -121,18 +121,18 @@ def _own_task(loop: asyncio.AbstractEventLoop) -> asyncio.Task[Any] | None:
     """Return the caller's task, and observe it."""
     if (task := asyncio.current_task(loop)) is not None:
         observe(task)
-        if (blocks := run_blocks.get()) is None or not (blocks.task() is task or here()):
-            run_blocks.set(Blocks(None if here() else task))
+        if (scopes := run_scopes.get()) is None or not (scopes.task() is task or here()):
+            run_scopes.set(Scopes(None if here() else task))
     return task
 
 
-def _open_block(task: asyncio.Task[Any]) -> Block | None:
-    """Return the block of a new timer. The soft time limit, which is around all of the program, has none."""
-    block, blocks = Block(stack_of(task)), run_blocks.get()
-    if blocks is None or not (block.stack or block.branch):
+def _open_scope(task: asyncio.Task[Any]) -> Scope | None:
+    """Return the scope of a new timer. The soft time limit, which is around all of the program, has none."""
+    scope, scopes = Scope(stack_of(task)), run_scopes.get()
+    if scopes is None or not (scope.stack or scope.branch):
         return None
-    blocks.newest.setdefault(task, {})[block.stack] = block
-    return block
+    scopes.newest.setdefault(task, {})[scope.stack] = scope
+    return scope
 
 
 def _counted(callback: Any, args: tuple[Any, ...]) -> Timer:
@@ -147,15 +147,15 @@ def _counted(callback: Any, args: tuple[Any, ...]) -> Timer:
     return timer
 
 
-def _note(loop: Any, timer: Timer, delay: float, set_timer: Callable[[], Any]) -> Any:
+def _register(loop: Any, timer: Timer, delay: float, set_timer: Callable[[], Any]) -> Any:
     if task := _own_task(loop):  # one that a callback sets continues the timer of that callback
         last_timer.set(timer)
-        timer.block = timer.block or _open_block(task)
+        timer.scope = timer.scope or _open_scope(task)
     handle = set_timer()
     timer.when = time.monotonic() + delay
     timer.handle = weakref.ref(handle) if type(handle).__weakrefoffset__ else lambda: handle
-    if timer.block is not None:
-        timer.block.handle, timer.block.when = timer.handle, timer.when
+    if timer.scope is not None:
+        timer.scope.handle, timer.scope.when = timer.handle, timer.when
     return handle
 
 
@@ -164,11 +164,11 @@ def _call_soon(loop: Any, set_soon: Any, callback: Any, *args: Any, context: Any
     if context is not None or not isinstance(getattr(callback, "__self__", None), asyncio.Timeout):
         return set_soon(callback, *args, context=context)
     timer = _counted(callback, args)
-    return _note(loop, timer, 0, partial(set_soon, *((callback, *args) if timer.owner is None else (timer.fire,))))
+    return _register(loop, timer, 0, partial(set_soon, *((callback, *args) if timer.owner is None else (timer.fire,))))
 
 
 def watch(loop: Any) -> bool:
-    """Note the tasks and timers of an event loop from now on. Return False if that happens already."""
+    """Record the tasks and timers of an event loop from now on. Return False if that happens already."""
     if loop in watched:
         return False
     watched.add(loop)
@@ -185,12 +185,12 @@ def watch(loop: Any) -> bool:
     def call_at(when: float, callback: Any, *args: Any, **options: Any) -> Any:
         timer = _counted(callback, args) if getattr(callback, "__name__", "") in EXPIRING else Timer()
         given = (callback, *args) if timer.owner is None else (timer.fire,)
-        return _note(loop, timer, when - loop.time(), partial(set_at, when, *given, **options))
+        return _register(loop, timer, when - loop.time(), partial(set_at, when, *given, **options))
 
     def call_later(delay: float, callback: Any, *args: Any, **options: Any) -> Any:
         if isinstance(getattr(callback, "__self__", None), Timer):  # from `call_at`
             return set_later(delay, callback, *args, **options)
-        return _note(loop, Timer(), delay, partial(set_later, delay, callback, *args, **options))
+        return _register(loop, Timer(), delay, partial(set_later, delay, callback, *args, **options))
 
     loop.create_task, loop.call_at, loop.call_soon = create_task, call_at, partial(_call_soon, loop, loop.call_soon)
     if not isinstance(loop, asyncio.BaseEventLoop):  # whose `call_later` uses `call_at`

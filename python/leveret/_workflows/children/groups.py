@@ -25,7 +25,7 @@ from leveret._jobs.steps_format import ENDED, RESULT, STEP, Step, read_step
 from leveret._structs import Gate
 from leveret._types.objects import MOST_CLASSES
 from leveret._types.signature import is_hashable
-from leveret._workflows.asyncio_support.divergence import with_blocks
+from leveret._workflows.asyncio_support.divergence import with_scopes
 from leveret._workflows.children.ends import each_child, read_copy, read_ends, read_few, write_copy
 from leveret._workflows.children.limits import SharedLimit, inherited_headers, shared_limits
 from leveret._workflows.store_threads import to_store_thread
@@ -74,28 +74,28 @@ def start(steps: Steps, name: str, jobs: Iterable[Any]) -> Group:
     return _group(steps, name, steps.begin("start", name), jobs)
 
 
-def _group(steps: Steps, name: str, kept: Step | None, jobs: Iterable[Any], timeout: int | None = None) -> Group:
-    """Send the children unless their step is kept. A `call` has a `timeout`, in milliseconds."""
-    is_new = kept is None
-    if kept is None:
+def _group(steps: Steps, name: str, stored: Step | None, jobs: Iterable[Any], timeout: int | None = None) -> Group:
+    """Send the children unless their step is stored. A `call` has a `timeout`, in milliseconds."""
+    is_new = stored is None
+    if stored is None:
         try:
             with tracers[0](name, timeout is None) if tracers else nullcontext(None) as carrying:
-                kept = _send(steps, name, jobs, carrying, 0 if timeout is None else now() + timeout)
+                stored = _send(steps, name, jobs, carrying, 0 if timeout is None else now() + timeout)
         except BaseException:
-            steps.room.forget()
+            steps.quota.release_step()
             raise
         steps.advance()
-    return Group(steps, name, kept, is_new=is_new)
+    return Group(steps, name, stored, is_new=is_new)
 
 
 def call(steps: Steps, name: str, job: Any, timeout: Timeout) -> Any:
     """Do what `CurrentJob.call` describes."""
     check_may_wait(steps, "wait for a child")
-    kept = steps.begin("start", name, for_result=True)
-    if kept is not None and kept.kind == "step":  # earlier code has done the child's work itself
+    stored = steps.begin("start", name, for_result=True)
+    if stored is not None and stored.kind == "step":  # earlier code has done the child's work itself
         spec = _spec_of_child(steps, name, job, None)
-        return steps.value("start", name, kept, codec_of(returned_by(spec.function) if spec.typed else Any))
-    return _group(steps, name, kept, (job,), timeout_of(steps, "start", name, 1, timeout)).result(timeout)
+        return steps.value("start", name, stored, codec_of(returned_by(spec.function) if spec.typed else Any))
+    return _group(steps, name, stored, (job,), timeout_of(steps, "start", name, 1, timeout)).result(timeout)
 
 
 def _send(steps: Steps, name: str, jobs: Iterable[Any], carrying: Callable[[Any], Any] | None, until: int) -> Step:
@@ -124,15 +124,15 @@ def _send(steps: Steps, name: str, jobs: Iterable[Any], carrying: Callable[[Any]
         only = None if children else (one.envelope.queue, spec.name)
         children += 1
     if children == 0:
-        return steps.keep(STEP + name, Step("start"))
-    kept = Step("start", group=sender.group(), children=children, until=until, only=only)
+        return steps.put(STEP + name, Step("start"))
+    stored = Step("start", group=sender.group(), children=children, until=until, only=only)
     for copy in _take_copies(steps):
         sender.keep(*copy)
     steps.version.store()
-    steps.catch.protect(name, kept.group)
-    status, detail = sender.finish(STEP + name, with_blocks(msgspec.json.encode(kept)))
+    steps.catch.protect(name, stored.group)
+    status, detail = sender.finish(STEP + name, with_scopes(msgspec.json.encode(stored)))
     _check_opening(steps, name, status, detail)
-    return kept if status == "opened" else read_step(detail)
+    return stored if status == "opened" else read_step(detail)
 
 
 def _check_opening(steps: Steps, name: str, status: str, detail: bytes) -> None:
@@ -182,16 +182,16 @@ def _spec_of_child(steps: Steps, name: str, job: Any, carrying: Callable[[Any], 
 class Group:
     """The children of one `start`, in one run of their parent."""
 
-    def __init__(self, steps: Steps, name: str, kept: Step, *, is_new: bool) -> None:
-        """Create it for a kept step. `is_new`: this run has sent the children."""
+    def __init__(self, steps: Steps, name: str, stored: Step, *, is_new: bool) -> None:
+        """Create it for a stored step. `is_new`: this run has sent the children."""
         self.steps = steps
         self.name = name
-        self.children = kept.children
-        self._group = kept.group
-        self._gate = f"ends {kept.group}"
+        self.children = stored.children
+        self._group = stored.group
+        self._gate = f"ends {stored.group}"
         self._is_new = is_new
-        self._until = kept.until
-        self._only = kept.only
+        self._until = stored.until
+        self._only = stored.only
         self._few: list[End] | None = None
         """All ends, if they are at hand and final."""
         self._copy = b""
@@ -212,7 +212,7 @@ class Group:
         return self._ends()
 
     def _ends(self) -> Iterator[Ended[Any]]:
-        with self.steps.noting_outage():
+        with self.steps.recording_outage():
             yield from (self._ended(*each) for each in self._rows())
 
     def results(self, timeout: Timeout, number: int = 0) -> Iterator[Any]:
@@ -223,11 +223,11 @@ class Group:
         return self._values()
 
     def result(self, timeout: Timeout) -> Any:
-        """Return the result of the only child, and note how later runs get it without any of this."""
+        """Return the result of the only child, and record how later runs get it without any of this."""
         value = next(self.results(timeout))
         if self._copy and self._few is not None and len(self._few) == 1:
             reader = self._reader(self._few[0].task)[1]
-            self.steps.kept.calls[self.name] = reader.parser(self._copy, self._copy.index(b"\n") + 1)
+            self.steps.entries.calls[self.name] = reader.parser(self._copy, self._copy.index(b"\n") + 1)
         return value
 
     def as_step(self, codec: Codec, timeout: Timeout) -> Any:
@@ -240,7 +240,7 @@ class Group:
 
     def _values(self) -> Iterator[Any]:
         try:
-            with self.steps.noting_outage():
+            with self.steps.recording_outage():
                 yield from (outcomes.value(0, line, row) for outcomes, line, row in self._rows())
         except ResultMismatch as error:
             raise final(error) from None
@@ -250,7 +250,7 @@ class Group:
             failure = outcomes.failure(0, line, row)
             if isinstance(failure, JobDead) and not gate.sealed:
                 # `dead replay --all` returns the parent together with the child. No gate opens for a second end.
-                # RabbitMQ hides a queued job, but the store has the note of its replay.
+                # RabbitMQ hides a queued job, but the store has the marker of its replay.
                 child = self.steps.client.look_up(outcomes.job_id(0, line), starts=False)
                 if child.state in UNFINISHED or (child.state == "pending" and child.traced):
                     raise self.steps.waiting(f'for a replayed child of "{self.name}"', now() + _AFTER_REPLAY)
@@ -288,13 +288,13 @@ class Group:
         gate = self._read_gate() if few is None or any(end.failed for end in few) else self._final(few)
         if gate.entries < self.children:
             self._park_in_time(number, limit)
-            steps.keep(ended, Step(timed_out=True))
+            steps.put(ended, Step(timed_out=True))
             self._unless_cancelled(gate)
             raise self._timed_out()
         self._unless_cancelled(gate)
         if few is not None and gate.sealed and gate.failed == sum(end.failed for end in few):
             self._few = few
-            self._keep_copy(key, few)
+            self._store_copy(key, few)
         return gate
 
     def _timed_out(self) -> Exception:
@@ -333,10 +333,10 @@ class Group:
         if now() < until:
             raise steps.waiting(f'for its children "{name}"', until, self._gate, self.children)
 
-    def _keep_copy(self, key: str, ends: list[End]) -> None:
+    def _store_copy(self, key: str, ends: list[End]) -> None:
         if any("\n" in end.task for end in ends):
             return
-        copy, totals = write_copy(ends), self.steps.kept.totals
+        copy, totals = write_copy(ends), self.steps.entries.totals
         if len(copy) <= _LARGEST_COPY and totals[RESULT] + len(copy) <= _MOST_COPIED:
             for earlier in _take_copies(self.steps):
                 self.steps.write(*earlier)

@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from leveret._jobs.connection import Connection
     from leveret._jobs.result_chunks import Row
 
-__all__ = ["BYTES", "Kept"]
+__all__ = ["BYTES", "Entries"]
 
 BYTES = "bytes"
-"""In `Kept.totals`: the size of the values, without the copies of children's results."""
+"""In `Entries.totals`: the size of the values, without the copies of children's results."""
 _REQUEST = 50
 """Reading this many entries costs about as much as one more request. So a job with fewer is not remembered."""
 _MOST_REMEMBERED = 64 << 20
@@ -37,19 +37,19 @@ class _Memory:
 
     def __init__(self) -> None:
         self._lock = new_lock()
-        self._runs: dict[Hashable, tuple[Kept, int]] = {}
+        self._runs: dict[Hashable, tuple[Entries, int]] = {}
         self._bytes = 0
 
-    def take(self, job: Hashable) -> Kept | None:
+    def take(self, job: Hashable) -> Entries | None:
         with self._lock:
-            kept, size = self._runs.pop(job, (None, 0))
+            known, size = self._runs.pop(job, (None, 0))
             self._bytes -= size
-        return kept
+        return known
 
-    def put(self, job: Hashable, kept: Kept, size: int) -> None:
+    def put(self, job: Hashable, known: Entries, size: int) -> None:
         with self._lock:
             if size <= _MOST_REMEMBERED and job not in self._runs:
-                self._runs[job] = kept, size
+                self._runs[job] = known, size
                 self._bytes += size
             while self._bytes > _MOST_REMEMBERED:
                 self._bytes -= self._runs.pop(next(iter(self._runs)))[1]
@@ -58,11 +58,11 @@ class _Memory:
 _memory = _Memory()
 
 
-class Kept:
-    """What one run knows of its job's entries. It need not have those that the run itself keeps. Thread-safe."""
+class Entries:
+    """What one run knows of its job's entries. It need not have those that the run itself stores. Thread-safe."""
 
     def __init__(self, connection: Connection, client: Client, gate: str) -> None:
-        """Read what is needed to begin. Raises Unsupported if the broker keeps no entries."""
+        """Read what is needed to begin. Raises Unsupported if the broker stores no entries."""
         self.values: dict[str, bytes] = {}
         """A key that is not here may still be in the store: see `knows`."""
         self.failed: set[str] = set()
@@ -88,7 +88,7 @@ class Kept:
 
     @cached_property
     def totals(self) -> dict[str, int]:
-        """How many `STEP` and `UNTIL` entries earlier runs have kept, their `BYTES`, and those of `RESULT` entries.
+        """How many `STEP` and `UNTIL` entries earlier runs have stored, their `BYTES`, and those of `RESULT` entries.
 
         It does not change after the first use, so that the run can add what it keeps itself.
         """
@@ -126,7 +126,7 @@ class Kept:
                 if key not in self.values:  # the run has probably come to where the job stands
                     self._has_all = [gate.entries for gate in client.read_gates([self._gate])] == [len(self.values)]
 
-    def _go_on_from(self, earlier: Kept, client: Client) -> bool:
+    def _go_on_from(self, earlier: Entries, client: Client) -> bool:
         """Take over the entries of an earlier run. Returns False if the store has lost some, as after a failover."""
         time, key = earlier._newest
         page, _ = client.read_entries(self._gate, [key])

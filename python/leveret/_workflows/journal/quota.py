@@ -10,9 +10,9 @@ from leveret._workflows.journal.entries import BYTES
 
 if TYPE_CHECKING:
     from leveret._jobs.steps_format import Kind
-    from leveret._workflows.journal.entries import Kept
+    from leveret._workflows.journal.entries import Entries
 
-__all__ = ["Room"]
+__all__ = ["Quota"]
 
 _MOST_STEPS = 10_000
 """Of a job. It may also have that many deadlines of waits."""
@@ -23,12 +23,12 @@ class _Steps(Protocol):
     """What is needed of `Steps`."""
 
     @property
-    def kept(self) -> Kept: ...
+    def entries(self) -> Entries: ...
     def refusal(self, kind: Kind, name: str, why: str) -> Exception: ...
 
 
-class Room:
-    """Counts what one run adds to the steps that earlier runs have kept. Thread-safe."""
+class Quota:
+    """Counts what one run adds to the steps that earlier runs have stored. Thread-safe."""
 
     def __init__(self, steps: _Steps) -> None:
         self._steps = steps
@@ -39,7 +39,7 @@ class Room:
     def reserve(self, prefix: str, kind: Kind, name: str) -> None:
         """Count a new step or deadline. Raises if the job has too many."""
         with self._lock:
-            if self._steps.kept.totals[prefix] + self._counts[prefix] >= _MOST_STEPS:
+            if self._steps.entries.totals[prefix] + self._counts[prefix] >= _MOST_STEPS:
                 what = "steps" if prefix == STEP else "waits"
                 raise self._steps.refusal(kind, name, f"a job has at most {_MOST_STEPS:,} {what}; go on in a new job")
             self._counts[prefix] += 1
@@ -47,7 +47,7 @@ class Room:
     def add_bytes(self, kind: Kind, name: str, size: int) -> None:
         """Count the size of a new step. Raises if the steps are too large together."""
         with self._lock:
-            if self._steps.kept.totals[BYTES] + self._bytes + max(size, 1) > _MOST_BYTES:
+            if self._steps.entries.totals[BYTES] + self._bytes + max(size, 1) > _MOST_BYTES:
                 raise self._steps.refusal(
                     kind,
                     name,
@@ -56,12 +56,12 @@ class Room:
                 )
             self._bytes += size
 
-    def forget(self) -> None:
-        """Give back the room of a step that has failed."""
+    def release_step(self) -> None:
+        """Give back the quota of a step that has failed."""
         with self._lock:
             self._counts[STEP] -= 1
 
     def count_failure(self) -> None:
-        """Count a failure that is kept as a step."""
+        """Count a failure that is stored as a step."""
         with self._lock:
             self._counts[STEP] += 1

@@ -30,27 +30,27 @@ class _Sent(msgspec.Struct, omit_defaults=True):
 def write_sent(sent: Any) -> bytes:
     """Return a `Job` or `Jobs` as the members of a step."""
     of: Outcomes = sent._outcomes  # noqa: SLF001 - of this package
-    kept = _Sent(of.task, of.queue, of.messages, of.wanted)
+    stored = _Sent(of.task, of.queue, of.messages, of.wanted)
     if isinstance(sent, Jobs):
         places = sent._places  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - as above
-        kept.places = None if places is None else places.tobytes()
+        stored.places = None if places is None else places.tobytes()
     else:
-        _, message, kept.line = sent._place  # noqa: SLF001 - as above
-        kept.messages = [of.messages[message]]
-    return msgspec.json.encode({"sent": True, "result": kept})
+        _, message, stored.line = sent._place  # noqa: SLF001 - as above
+        stored.messages = [of.messages[message]]
+    return msgspec.json.encode({"sent": True, "result": stored})
 
 
 def read_sent(result: msgspec.Raw, connection: Connection, returns: Callable[[str], Any]) -> Job[Any] | Jobs[Any]:
     """Return the jobs again. `returns` gives the type of a task's results."""
-    kept = msgspec.json.decode(result, type=_Sent)
+    stored = msgspec.json.decode(result, type=_Sent)
     of = Outcomes(
         connection,
         connection.client(),
-        kept.task,
-        kept.queue,
-        returns(kept.task),
-        kept.messages,
-        wanted=kept.wanted,
+        stored.task,
+        stored.queue,
+        returns(stored.task),
+        stored.messages,
+        wanted=stored.wanted,
         stored=True,
     )
-    return Job(of, 0, kept.line) if kept.line else Jobs(of, kept.places)
+    return Job(of, 0, stored.line) if stored.line else Jobs(of, stored.places)

@@ -34,7 +34,7 @@ from leveret._workflows.waiting import final
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["KeptError", "lost_class", "read_entry", "read_error", "with_error"]
+__all__ = ["StoredError", "lost_class", "read_entry", "read_error", "with_error"]
 
 _LARGEST_PART = 16 << 10
 """The most bytes of an exception's arguments, and of each attribute."""
@@ -43,7 +43,7 @@ _ROOM = 256 << 10
 _MOST_PARTS = 256
 """A longer dict or list is lost, unless it can be stored as it is."""
 _DEEPEST = 4
-_KEPT_FRAMES = 5
+_STORED_FRAMES = 5
 _PARTS = "_leveret_parts"
 _MEMBERS = "__members__"
 _FINDINGS = "__findings__"
@@ -52,10 +52,10 @@ _LOST = ["lost"]
 _NAME = re.compile(r"[^\ud800-\udfff]{0,1000}")
 _OF_REQUESTS = re.compile(r"headers|hdrs|cookie|^_?req(uest)?(_info)?$", re.IGNORECASE)
 _SECRET = re.compile(rf"{_OF_REQUESTS.pattern}|auth|key|token|secret|password", re.IGNORECASE)
-"""Names under which an object in an attribute keeps nothing."""
+"""Names under which an object in an attribute stores nothing."""
 
 
-class KeptError(Step, omit_defaults=True):
+class StoredError(Step, omit_defaults=True):
     """The value of a `failed` entry."""
 
     is_final: bool = False
@@ -75,7 +75,7 @@ class KeptError(Step, omit_defaults=True):
     after: str = ""
     """For an exception from outside the steps, and for a cut: the name of the call before it."""
     places: list[str] = []  # noqa: RUF012 - msgspec copies it
-    """Of the blocks that have timed out before their first call: see leveret._workflows.asyncio_support.divergence."""
+    """The call sites of the scopes that have timed out before their first call: see `Divergence`."""
     was_last: bool = False
     """What `CurrentJob.last_attempt` was."""
     repeats: int = 0
@@ -84,11 +84,11 @@ class KeptError(Step, omit_defaults=True):
     """The end of its first traceback."""
 
     def origin(self) -> str:
-        """Return the lines that say where it was first raised. Empty if that was not kept."""
+        """Return the lines that say where it was first raised. Empty if that was not stored."""
         return self.frames and f"First raised in an earlier run:\n{self.frames}"
 
 
-read_entry = msgspec.json.Decoder(KeptError).decode
+read_entry = msgspec.json.Decoder(StoredError).decode
 
 
 def _name_of(kind: type) -> str:
@@ -187,14 +187,14 @@ def _frames(error: BaseException) -> str:
         for frame, line in traceback.walk_tb(error.__traceback__)
         if not str(frame.f_globals.get("__name__")).startswith("leveret.")
     ]
-    return "".join(lines[-_KEPT_FRAMES:]).encode(errors="replace").decode()
+    return "".join(lines[-_STORED_FRAMES:]).encode(errors="replace").decode()
 
 
-def with_error(facts: KeptError, error: BaseException) -> KeptError:
+def with_error(facts: StoredError, error: BaseException) -> StoredError:
     """Return the entry of an exception."""
-    kept = read_entry(codec_of(Any).write(_Writer().error(error))[0])
+    entry = read_entry(codec_of(Any).write(_Writer().error(error))[0])
     frames = facts.frames or _frames(error)
-    return msgspec.structs.replace(facts, kind="step", result=kept.result, value_type=kept.value_type, frames=frames)
+    return msgspec.structs.replace(facts, kind="step", result=entry.result, value_type=entry.value_type, frames=frames)
 
 
 def _subclasses(kind: type) -> Iterator[type]:
@@ -217,7 +217,7 @@ def _classes(names: list[str], base: type) -> Iterator[Any]:
 
 
 class _Lost:
-    """Stands for a value that was not kept."""
+    """Stands for a value that was not stored."""
 
     def __init__(self, step: str, path: str) -> None:
         self._leveret_place = step, path
@@ -256,7 +256,7 @@ class _Lost:
 
 
 class _Remains(_Lost):
-    """Stands for an object of which plain values were kept. It borrows the properties and methods of its class."""
+    """Stands for an object of which plain values were stored. It borrows the properties and methods of its class."""
 
     def __init__(self, step: str, path: str, part: list[Any]) -> None:
         super().__init__(step, path)
@@ -357,12 +357,12 @@ def _error(result: list[Any], step: str) -> BaseException:
     return Exception(*args)
 
 
-def read_error(kept: Step, step: str) -> BaseException:
-    """Return an exception of the kept class, or of its nearest base that this process can make."""
-    return _error(codec_of(Any).read(kept), step)
+def read_error(stored: Step, step: str) -> BaseException:
+    """Return an exception of the stored class, or of its nearest base that this process can make."""
+    return _error(codec_of(Any).read(stored), step)
 
 
-def lost_class(error: BaseException, kept: Step) -> str:
-    """Return the name of the kept class if `read_error` has made only a base, which the handler may not catch."""
-    name: str = msgspec.json.decode(kept.result)[0][0]
+def lost_class(error: BaseException, stored: Step) -> str:
+    """Return the name of the stored class if `read_error` has made only a base, which the handler may not catch."""
+    name: str = msgspec.json.decode(stored.result)[0][0]
     return "" if type(error) in _classes([name], BaseException) or _name_of(type(error)) == name else name

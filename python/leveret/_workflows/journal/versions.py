@@ -11,7 +11,7 @@ from leveret._workflows.mistakes import Mistake
 
 if TYPE_CHECKING:
     from leveret._core import Client
-    from leveret._workflows.journal.entries import Kept
+    from leveret._workflows.journal.entries import Entries
 
 __all__ = ["Version"]
 
@@ -38,7 +38,7 @@ class _Steps(Protocol):
 
     @property
     def client(self) -> Client: ...
-    def keep(self, key: str, value: Step) -> Step: ...
+    def put(self, key: str, value: Step) -> Step: ...
 
 
 class Version:
@@ -53,14 +53,14 @@ class Version:
         self._steps = steps
         self._must_store = False
 
-    def accept(self, kept: Kept) -> Kept:
+    def accept(self, found: Entries) -> Entries:
         """Take the version from the job's entries, and return them. Raises `refusal` if the job is too new."""
-        stored = int(kept.values.get(VERSION, 1)) if kept.values else self.number
+        stored = int(found.values.get(VERSION, 1)) if found.values else self.number
         if stored > self.number:
             self.refusal = self._too_new(stored)
             raise self.refusal
-        self.number, self._must_store = stored, stored > 1 and not kept.values
-        return kept
+        self.number, self._must_store = stored, stored > 1 and not found.values
+        return found
 
     def store(self) -> None:
         """Store the version before the job's first entry. Until then, each run may have another one."""
@@ -74,7 +74,7 @@ class Version:
             self._must_store = False
 
     def _announce(self) -> None:
-        """Note that the task has jobs of this version, so that `leveret check` asks only such tasks' jobs."""
+        """Record that the task has jobs of this version, so that `leveret check` asks only such tasks' jobs."""
         client, key = self._steps.client, f"{self.number} {self._steps.job.task}"
         if now() - _announced.get((client.where(), key), 0) > _HOUR:
             client.keep_entry(VERSIONS, VERSIONS, key, b"{}")
@@ -87,7 +87,7 @@ class Version:
         others = sum(not key.startswith(RETURNED) for key, _, _, _ in entries(steps.client, steps.gate))
         told = sum(gate.entries for gate in steps.client.read_gates([f"told {steps.id}"]))
         key = f"{RETURNED}{steps.since} {steps.job.retry_count} {others + told}"
-        left = steps.keep(key, Step(until=now() + _PATIENCE)).until - now()
+        left = steps.put(key, Step(until=now() + _PATIENCE)).until - now()
         if left > 0:
             return RetryAfter(min(max((_PATIENCE - left) / 1000 * _SHARE, _SHORTEST), _LONGEST), charged=False)
         return Reject(

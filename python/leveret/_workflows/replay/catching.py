@@ -31,13 +31,13 @@ if TYPE_CHECKING:
     from leveret._core import Client, JobProbe
     from leveret._structs import Gate
     from leveret._workflows.asyncio_support.branches import Branch
-    from leveret._workflows.journal.entries import Kept
+    from leveret._workflows.journal.entries import Entries
     from leveret._workflows.journal.versions import Version
     from leveret._workflows.replay.failures import Call
 
 __all__ = ["Catch", "pending_end"]
 
-_LOOK_AGAIN = 3_600_000
+_POLL_INTERVAL = 3_600_000
 """Milliseconds after which a job looks for its descendants again, even if no gate lets it out."""
 _PATIENCE = 10
 """Seconds for which a cancellation waits for other branches to get to their next stored step."""
@@ -56,7 +56,7 @@ class _Steps(Protocol):
     @property
     def client(self) -> Client: ...
     @property
-    def kept(self) -> Kept: ...
+    def entries(self) -> Entries: ...
     def read(self, key: str) -> bytes | None: ...
     def write(self, key: str, value: bytes, *, failed: bool = ...) -> bytes | None: ...
     def waiting(self, why: str, due: int, gate: str = ..., count: int = ...) -> Waiting: ...
@@ -99,7 +99,7 @@ class Catch:
     def prepare(self) -> None:
         """Raise unless the handler of a cancelled or expired job may run now."""
         steps, pending = self._steps, pending_end(self._probe)
-        if not steps.kept.values:
+        if not steps.entries.values:
             self.state = self.state or pending
             raise self._error()
         if pending:
@@ -107,8 +107,8 @@ class Catch:
         if steps.read(UNDOES) is None:
             cancel_unless_spared(steps.client, steps.id, steps.gate)  # the canceller may not have come that far
             for _, group in unfinished_groups(steps.client, {steps.id: steps.first_since}):
-                raise steps.waiting("for its cancelled children", now() + _LOOK_AGAIN, group.name, group.most)
-            steps.write(BEFORE_UNDO, b"%d" % steps.kept.totals[STEP])
+                raise steps.waiting("for its cancelled children", now() + _POLL_INTERVAL, group.name, group.most)
+            steps.write(BEFORE_UNDO, b"%d" % steps.entries.totals[STEP])
             steps.client.keep_catch_gate(steps.gate, steps.id, UNDOES, undoes=True)
         self.must_announce = False
 
@@ -119,8 +119,8 @@ class Catch:
             self._steps.client.keep_catch_gate(self._steps.gate, self._steps.id, CATCHES, undoes=False)
         self.must_announce = False
 
-    def note(self, call: Call) -> None:
-        """Note a call of the handler."""
+    def record(self, call: Call) -> None:
+        """Record a call of the handler."""
         if self.is_on:
             self._met.add(call.key)
             if call.method in {"call", "start"} and (call.handled is not None or self._has_raised_here()):
@@ -135,8 +135,8 @@ class Catch:
     async def let_branches_pass(self) -> None:
         """Wait until the other branches have met their stored steps, because the undo must know of those."""
         steps, met, until = self._steps, -1, 0.0
-        stored = int(await to_store_thread(steps.read, BEFORE_UNDO) or steps.kept.totals[STEP])
-        while (found := len(self._met & steps.kept.values.keys())) < stored:
+        stored = int(await to_store_thread(steps.read, BEFORE_UNDO) or steps.entries.totals[STEP])
+        while (found := len(self._met & steps.entries.values.keys())) < stored:
             if found > met:
                 met, until = found, time.monotonic() + _PATIENCE
             if time.monotonic() > until or not are_others_alive(self._began, [each for each, _ in self._raised]):
@@ -150,7 +150,7 @@ class Catch:
 
     @contextmanager
     def waiting(self, name: str, group: str = "") -> Generator[None]:
-        """Note when the job gets past the wait in a `with` block. If it has not, raise the cancellation instead."""
+        """Record when the job gets past the wait in a `with` block. If it has not, raise the cancellation instead."""
         if self.state and not (group and self._is_spared(group)):
             self._raise_unless(name, PASSED + name)
         try:
@@ -164,7 +164,7 @@ class Catch:
         """Raise `Waiting` while jobs below a cancelled child go on, because the handler may undo their work."""
         if self.is_on:
             for _, group in unfinished_groups(self._steps.client, dict(cancelled_children(self._steps.client, ends))):
-                raise self._steps.waiting("for its cancelled children", now() + _LOOK_AGAIN, group.name, group.most)
+                raise self._steps.waiting("for its cancelled children", now() + _POLL_INTERVAL, group.name, group.most)
 
     def _is_spared(self, group: str) -> bool:
         return group in self._protected or self._steps.read(SPARED + group) is not None
@@ -190,7 +190,7 @@ class Catch:
         raise self._error()
 
     def _has_met_newest_step(self) -> bool:
-        times = self._steps.kept.times
+        times = self._steps.entries.times
         newest = max(times.values(), default=0)
         return not times or any(times.get(name) == newest for name in self._names.copy())
 
@@ -200,15 +200,15 @@ class Catch:
         return kind(f'job "{job.id}" ("{job.task}") {verb}', job.id, job.task)
 
     def is_own(self, error: BaseException) -> bool:
-        """Tell whether an exception is the job's cancellation."""
+        """Return whether an exception is the job's cancellation."""
         return bool(self.state) and isinstance(error, JobCancelled | JobExpired) and error.id == self._steps.job.id
 
     def follows(self, call: Call) -> bool:
-        """Tell whether a call is in the handler of the cancellation, and so after each branch's finished calls."""
+        """Return whether a call is in the handler of the cancellation, and so after each branch's finished calls."""
         return any(map(self.is_own, leaves(call.handled)))
 
     def is_end(self, error: BaseException) -> bool:
-        """Tell whether a run that raises this has dealt with the cancellation."""
+        """Return whether a run that raises this has dealt with the cancellation."""
         # A child that was cancelled just before its parent may have led the handler to its undo.
         is_early = bool(self.state) and not self._raised
         return all(self.is_own(each) or (is_early and isinstance(each, JobCancelled)) for each in leaves(error))

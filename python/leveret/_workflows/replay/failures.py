@@ -1,13 +1,13 @@
 """The rule of final failures: once a job has gone on from the failure of a call, later runs get that failure too.
 
 A call *depends on* each earlier failure of its run, except those next to which it runs as an older sibling, unless
-their task has caught them and returned. Before it begins, these failures are kept. One kind is taken back: that with
-which the run then ends, if only plain steps have depended on it. A failure on which nothing depends is never kept, so
+their task has caught them and returned. Before it begins, these failures are stored. One kind is taken back: that with
+which the run then ends, if only plain steps have depended on it. A failure on which nothing depends is never stored, so
 the next run tries again.
 
 Three kinds of failure have no name of their own. They get that of a step, with a tab and `wait N` for the N-th wait for
 its children, `timeout N` if the N-th timeout around it has ended after it and before the next call, or `cut N` for the
-N-th cut of a block that begins with it: see leveret._workflows.asyncio_support.timeouts.
+N-th cut of a timeout scope that begins with it: see leveret._workflows.asyncio_support.timeouts.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from leveret._base.blocking import new_lock
 from leveret._base.errors import BrokerUnavailable, JobFailed, SoftTimeLimit, TimedOut
 from leveret._jobs.steps_format import FAILED, STEP
 from leveret._workflows.asyncio_support.branches import here, is_older_sibling, is_within, tick
-from leveret._workflows.journal.step_errors import KeptError, lost_class, read_entry, with_error
+from leveret._workflows.journal.step_errors import StoredError, lost_class, read_entry, with_error
 from leveret._workflows.lazy import lazy_property
 from leveret._workflows.mistakes import Mistake
 from leveret._workflows.waiting import final, leaves
@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from leveret._workflows.asyncio_support.timers import Timer
-    from leveret._workflows.journal.entries import Kept
-    from leveret._workflows.journal.quota import Room
+    from leveret._workflows.journal.entries import Entries
+    from leveret._workflows.journal.quota import Quota
 
 __all__ = ["Call", "Failures"]
 
@@ -51,12 +51,12 @@ class _Steps(Protocol):
 
     job: Any
     mistakes: set[Mistake]
-    room: Room
+    quota: Quota
 
     @property
     def catch(self) -> _Catch: ...
     @property
-    def kept(self) -> Kept: ...
+    def entries(self) -> Entries: ...
     def read(self, key: str) -> bytes | None: ...
     def write(self, key: str, value: bytes, *, failed: bool = ...) -> bytes | None: ...
 
@@ -73,7 +73,7 @@ class _Hold(IntEnum):
 class Call:
     """A call of the handler, such as `job.step`."""
 
-    earlier: KeptError | None = None
+    earlier: StoredError | None = None
     """Set if it repeats a failure of an earlier run."""
     has_waited = False
     """Whether it has found that the job has to wait."""
@@ -93,7 +93,7 @@ class Call:
         self.hold = _Hold.STEPS if method == "step" else _Hold.MORE
 
     def has_found(self, error: BaseException) -> bool:
-        """Tell whether an exception is what a wait has found in the store, where later runs find it too."""
+        """Return whether an exception is what a wait has found in the store, where later runs find it too."""
         return self.method in {"call", "receive", "results"} and isinstance(error, JobFailed | TimedOut)
 
 
@@ -107,7 +107,7 @@ class _Failure:
         self._tasks = [task for each in call.branch if (task := each.task and each.task())]
         self.is_cancelled = isinstance(error, asyncio.CancelledError)
         self.timer = next((each for each in call.timers if each.has_fired and self.is_cancelled), None)
-        self.facts = call.earlier or KeptError(
+        self.facts = call.earlier or StoredError(
             at=time.time_ns() // 1000,
             cancelled_after=lasted if self.is_cancelled else 0,
             timeout=0 if self.timer is None else call.timers.index(self.timer) + 1,
@@ -121,7 +121,7 @@ class _Failure:
         self.lost_class = "" if call.earlier is None or self.is_cancelled else lost_class(error, call.earlier)
 
     def is_raised_as(self, error: BaseException) -> bool:
-        """Tell whether an exception is this very failure. A timeout gives a cancellation another type."""
+        """Return whether an exception is this very failure. A timeout gives a cancellation another type."""
         if error is self.error or not self.is_cancelled:
             return error is self.error
         if (cancellation := _cancellation_in(error)) is None:
@@ -152,13 +152,13 @@ class _Cut(_Failure):
         return isinstance(error, TimeoutError) and (self.raised is None or any(error is each for each in self.raised))
 
     def has_ended(self, other: _Failure) -> bool:
-        """Tell whether it has cancelled a call."""
+        """Return whether it has cancelled a call."""
         is_during = other.is_cancelled and other.call.began < self.tick < other.tick
         return is_during and is_within(other.call.branch, self.call.branch)
 
 
 class Failures:
-    """The failures of one run. Thread-safe. Only `keep`, `store` and `judge` block."""
+    """The failures of one run. Thread-safe. Only `store_due`, `store` and `judge` block."""
 
     def __init__(self, steps: _Steps) -> None:
         self.undone_at = 0
@@ -185,7 +185,7 @@ class Failures:
 
     @lazy_property
     def _earlier(self) -> set[str]:
-        return set(self._steps.kept.failed)
+        return set(self._steps.entries.failed)
 
     @lazy_property
     def unmet(self) -> set[str]:
@@ -219,7 +219,7 @@ class Failures:
             raise outage[1]
 
     def due(self, call: Call) -> list[_Failure] | None:
-        """Return the failures on which a call depends, for `keep`. None if that has nothing to do."""
+        """Return the failures on which a call depends, for `store_due`. None if that has nothing to do."""
         handled = call.handled
         if call.is_undo:
             self.undone_at = tick()
@@ -246,22 +246,22 @@ class Failures:
         due.update(each for each in found if each.is_caught)
         return sorted(due, key=lambda each: each.tick) if due or self._tried_again else None
 
-    def keep(self, call: Call, due: list[_Failure] | None) -> None:
-        """Keep the failures on which a call depends."""
+    def store_due(self, call: Call, due: list[_Failure] | None) -> None:
+        """Store the failures on which a call depends."""
         if due is None:
             return
         with self._writing:
             for name in self._tried_again.copy():
-                self.store(name, KeptError())
+                self.store(name, StoredError())
                 self._tried_again.discard(name)
             cuts = [each for each in due if isinstance(each, _Cut)]
             for failure in due:
                 if failure.timer is not None or any(each.has_ended(failure) for each in cuts):
                     self._check_timeout(failure)
-                self._check_way(failure, call)
+                self._check_class(failure, call)
             for failure in due:
                 if failure.call.method == "timeout" and not failure.stored and self._steps.read(call.key) is not None:
-                    continue  # only a new call shows whether the run may go on from it: see `Ways`
+                    continue  # only a new call shows whether the run may go on from it: see `Divergence`
                 with self._lock:
                     if self._by_name.get(failure.call.name) is not failure or failure.hold >= call.hold:
                         continue
@@ -282,8 +282,8 @@ class Failures:
         if call.name in self._earlier or self._steps.read(call.key) is not None:
             raise BrokerUnavailable(f'cannot read what is kept of "{call.name}": a timeout of the handler came first')
 
-    def _check_way(self, failure: _Failure, call: Call) -> None:
-        """Raise if a base of the kept class has led the handler to a call that the class itself did not."""
+    def _check_class(self, failure: _Failure, call: Call) -> None:
+        """Raise if a base of the stored class has led the handler to a call that the class itself did not."""
         is_other = failure.lost_class and not failure.hold and failure.facts.then not in {"", call.name}
         if is_other and self._steps.read(call.key) is None:
             raise final(
@@ -304,31 +304,31 @@ class Failures:
         entry.is_final = hold is _Hold.MORE
         self.store(name, entry)
         if failure.stored is _Hold.NOTHING:
-            steps.room.count_failure()
+            steps.quota.count_failure()
         failure.stored = hold
 
-    def store(self, name: str, entry: KeptError) -> None:
+    def store(self, name: str, entry: StoredError) -> None:
         """Store a failure. An empty one takes it back. The store lets nothing replace a final one."""
         self._steps.write(FAILED + name, msgspec.json.encode(entry), failed=not entry.is_final)
 
-    def earlier(self, name: str) -> KeptError | None:
-        """Return the failure that an earlier run has kept under a name. Blocks unless the entries have been read."""
+    def earlier(self, name: str) -> StoredError | None:
+        """Return the failure that an earlier run has stored under a name. Blocks unless the entries have been read."""
         return read_entry(self._steps.read(FAILED + name) or b"") if name in self._earlier else None
 
     # After a call
 
-    def note_outage(self, name: str, error: BaseException) -> None:
-        """Note that the store was away. Only a call of this name may follow in this run."""
+    def record_outage(self, name: str, error: BaseException) -> None:
+        """Record that the store was away. Only a call of this name may follow in this run."""
         self._outage = self._outage or (name, error)
 
-    def note(self, call: Call, error: BaseException) -> None:
-        """Note the failure of a call."""
+    def record(self, call: Call, error: BaseException) -> None:
+        """Record the failure of a call."""
         if call.has_found(error) and not call.branch:  # in a branch, its place in the order counts
             return
         self._add(_Failure(call, error, time.monotonic() - self._began, was_last=self._steps.job.last_attempt))
 
-    def note_cut(self, call: Call, *, after: str) -> None:
-        """Note a cut, with the name of the last call before it."""
+    def record_cut(self, call: Call, *, after: str) -> None:
+        """Record a cut, with the name of the last call before it."""
         cut = _Cut(call, asyncio.CancelledError(), time.monotonic() - self._began, was_last=False)
         cut.timer, cut.facts.after = call.timers[0], after
         self._add(cut)
@@ -349,7 +349,7 @@ class Failures:
         self._outage = None
 
     def is_from_outside(self, error: BaseException) -> bool:
-        """Tell whether no call would raise an exception again, and it is not a cancellation."""
+        """Return whether no call would raise an exception again, and it is not a cancellation."""
         failures = self._by_name.copy().values()
         return not any(
             isinstance(leaf, asyncio.CancelledError | GeneratorExit | JobFailed | TimedOut)
@@ -366,9 +366,9 @@ class Failures:
         # If several calls have raised one object, it stands for the last one, and for the steps inside that.
         last = {id(each.error): each.call.began for each in raised}
         raised = [each for each in raised if each.tick > last[id(each.error)]]
-        if (kept := next((each for each in raised if each.is_final), None)) and kept.call.name:
-            why = f'the job has gone on from the failure of "{kept.call.name}", which each run would get again'
-            return kept.facts.origin() + _not_retried(why)
+        if (lasting := next((each for each in raised if each.is_final), None)) and lasting.call.name:
+            why = f'the job has gone on from the failure of "{lasting.call.name}", which each run would get again'
+            return lasting.facts.origin() + _not_retried(why)
         undone = set(map(id, self._undone))
         if any(id(each) in undone or id(_cancellation_in(each)) in undone for each in ends):
             return _not_retried("the job has begun an undo after this exception")
@@ -379,7 +379,7 @@ class Failures:
             if each.may_be_stored and each.stored < _Hold.MORE and (is_with_them or each in raised):
                 self._steps.mistakes.add(Mistake.retried_after_steps)
                 with self._writing:
-                    self.store(each.call.name, KeptError())
+                    self.store(each.call.name, StoredError())
         return ""
 
 

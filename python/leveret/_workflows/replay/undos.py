@@ -1,6 +1,6 @@
 """Leads later runs to an undo that has followed an exception from outside the steps, such as a soft time limit.
 
-Nothing raises such an exception again by itself. So it is kept, with the name of the call before it. A run that has
+Nothing raises such an exception again by itself. So it is stored, with the name of the call before it. A run that has
 passed that call *owes* the undo: until it gets there, each call that no run has finished raises the exception.
 """
 
@@ -10,7 +10,7 @@ import threading
 from typing import TYPE_CHECKING
 
 from leveret._workflows.asyncio_support.branches import is_within
-from leveret._workflows.journal.step_errors import KeptError, lost_class, read_error, with_error
+from leveret._workflows.journal.step_errors import StoredError, lost_class, read_error, with_error
 from leveret._workflows.lazy import lazy_property
 from leveret._workflows.waiting import final
 
@@ -31,20 +31,20 @@ class Undos:
         self._failures = failures
         self._calls: dict[tuple[int, Branch], list[Call]] = {}
         """Those of each thread and task."""
-        self._owed: dict[str, tuple[int, Branch, KeptError]] = {}
+        self._owed: dict[str, tuple[int, Branch, StoredError]] = {}
         self._raised: list[BaseException] = []
 
     @lazy_property
-    def ahead(self) -> dict[str, list[KeptError]]:
-        """The kept exceptions that are not owed yet, by the call before them. The empty name is the handler's start."""
-        found: dict[str, list[KeptError]] = {}
+    def ahead(self) -> dict[str, list[StoredError]]:
+        """The stored exceptions that are not owed yet, by the call before them. No name is the handler's start."""
+        found: dict[str, list[StoredError]] = {}
         for name in self._failures.unmet.copy():
             if name.endswith(_SUFFIX) and (entry := self._failures.earlier(name)) is not None:
                 found.setdefault(entry.after, []).append(entry)
                 self._failures.unmet.discard(name)
         return found
 
-    def meet(self, call: Call, *, is_new: bool) -> tuple[str, KeptError] | None:
+    def meet(self, call: Call, *, is_new: bool) -> tuple[str, StoredError] | None:
         """Raise if a new call would skip an undo. Return the failure to store before the call, with its name."""
         thread, handled = threading.get_ident(), call.handled
         self._owed.update({each.then: (thread, (), each) for each in self.ahead.pop("", ())})
@@ -66,14 +66,14 @@ class Undos:
         before = next((each.name for each in reversed(calls) if not (each.handled is handled or each.is_dropped)), "")
         if call.branch and not before:  # nothing tells this task from its siblings
             return None
-        return call.name + _SUFFIX, with_error(KeptError(is_final=True, then=call.name, after=before), handled)
+        return call.name + _SUFFIX, with_error(StoredError(is_final=True, then=call.name, after=before), handled)
 
     def close(self) -> None:
         """Drop the exceptions."""
         self._calls.clear()
         self._raised.clear()
 
-    def _is_like(self, error: BaseException, entry: KeptError) -> bool:
+    def _is_like(self, error: BaseException, entry: StoredError) -> bool:
         is_own = any(error is each for each in self._raised)
         return not (is_own or lost_class(error, entry)) and self._failures.is_from_outside(error)
 
@@ -86,7 +86,7 @@ class Undos:
             return final(RuntimeError(f"the handler must not succeed: {why}; put the code that raised it into a step"))
         return None
 
-    def _error(self, entry: KeptError) -> BaseException:
+    def _error(self, entry: StoredError) -> BaseException:
         error = final(read_error(entry, entry.then))
         why = f'An earlier run has raised this outside a step, and has begun the undo "{entry.then}".'
         error.add_note(entry.origin() + why)
