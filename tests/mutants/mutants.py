@@ -476,8 +476,8 @@ MUTANTS = (
     RuleMutant(
         "rule 7: a told value does not wake its job",
         "python/leveret/_workflows/waits.py",
-        "steps.waiting(why, until, gate, keys=(first, behind))",
-        "steps.waiting(why, until)",
+        "steps.run.waiting(why, until, gate, keys=(first, behind))",
+        "steps.run.waiting(why, until)",
         rule=7,
     ),
     RuleMutant(

@@ -6,6 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 from leveret._tasks.current_job import current_job
+from leveret._workflows.children.descendants import await_descendants, cancel_unless_spared
 from leveret._workflows.replay.catching import pending_end
 
 if TYPE_CHECKING:
@@ -21,15 +22,24 @@ def catching(function: Callable[..., Any], *, is_async: bool) -> Callable[..., A
 
     def call(*args: Any, **kwargs: Any) -> Any:
         if steps := _steps_to_undo():
-            steps.prepare_undo()
+            _prepare_undo(steps)
         return function(*args, **kwargs)
 
     async def call_async(*args: Any, **kwargs: Any) -> Any:
         if steps := _steps_to_undo():
-            await asyncio.to_thread(steps.prepare_undo)
+            await asyncio.to_thread(_prepare_undo, steps)
         return await function(*args, **kwargs)
 
     return call_async if is_async else call
+
+
+def _prepare_undo(steps: Steps) -> None:
+    run = steps.run
+    with steps.parking(), steps.recording_outage():
+        if steps.catch.prepare():
+            cancel_unless_spared(run.client, run.id, run.gate)  # the canceller may not have come that far
+            await_descendants(run, {run.id: run.first_since})
+            steps.catch.begin_undo()
 
 
 def _steps_to_undo() -> Steps | None:

@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from typing import Self
 
     from leveret._tasks.registry import AnyApp
-    from leveret._workflows.mistakes import Mistake
+    from leveret._workflows.run import Mistake
     from leveret._workflows.steps import Steps
     from leveret._workflows.waiting import Wait
 
@@ -204,16 +204,16 @@ class Handler:
 
     def failed(self, error: BaseException, retry_count: int, last_attempt: bool, steps: Steps | None = None) -> Verdict:  # noqa: FBT001 - the extension module calls it
         """Return the verdict on an attempt that raised `error`. `steps` is None if it has used none."""
-        error = (steps and steps.version.refusal) or error
+        error = (steps and steps.journal.version.refusal) or error
         if steps is not None and self.spawn is None:
-            steps.finish_steps(error)
-        if steps is not None and steps.wait is not None and is_wait(error):
-            verdict = Verdict(RETRY_AFTER, "", 0, NextAttempt(charged=False, wait=steps.wait))
+            steps.loop.running.finish(error)
+        if steps is not None and steps.run.wait is not None and is_wait(error):
+            verdict = Verdict(RETRY_AFTER, "", 0, NextAttempt(charged=False, wait=steps.run.wait))
         elif steps is not None and steps.catch.is_end(error):
             verdict = Verdict(FAILED, "", 0, NextAttempt(ends=steps.catch.state))
         elif steps is not None and all(each in steps.outages for each in leaves(error)):
             verdict = Verdict(FAILED, text_of(error))
-            if not steps.never_twice or steps.catch.state:
+            if not steps.run.never_twice or steps.catch.state:
                 verdict = _not_counted(verdict, retry_count)
         elif steps is not None:
             verdict = self._judged_with_steps(error, retry_count, steps)
@@ -227,16 +227,16 @@ class Handler:
         return verdict
 
     def _judged_with_steps(self, error: BaseException, retry_count: int, steps: Steps) -> Verdict:
-        retry_count = 0 if steps.advanced else retry_count  # a new step starts the backoff again
+        retry_count = 0 if steps.run.advanced else retry_count  # a new step starts the backoff again
         verdict = self._judged(error, retry_count)
         why = steps.fail(error)
         if why and verdict.outcome != REJECTED:
             return Verdict(REJECTED, text_of(error, why))
         self._warn_of_mistakes(steps)
-        return _not_counted(verdict, retry_count) if steps.advanced else verdict
+        return _not_counted(verdict, retry_count) if steps.run.advanced else verdict
 
     def _warn_of_mistakes(self, steps: Steps) -> None:
-        for each in steps.mistakes - self._warned:
+        for each in steps.run.mistakes - self._warned:
             self._warned.add(each)
             self.warn(f'"{self.name}" {each.value}', each.name)
 
@@ -316,7 +316,7 @@ def _finishing_steps(
         finally:
             job: Any = current.get(None)
             if job is not None and (steps := job._probe.steps()) is not None:  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - not for users
-                await steps.finish_steps_async(raised)
+                await steps.loop.finish(raised)
                 then(steps)
             del raised  # its traceback would keep this frame in a circle
 

@@ -6,6 +6,11 @@ src/message/gates.hpp lists the gates. That of a job's steps has these entries, 
 | --- | --- |
 | `step NAME` | a `Step`. That of a function also has `ms`: how long it took |
 | `failed NAME` | the exception of a step, if the handler has caught it and gone on. Empty if it has then raised it |
+| `failed NAME⇥wait N` | that of the N-th wait for the step's children |
+| `failed NAME⇥cause` | the exception from outside the steps that has led to this undo |
+| `failed NAME⇥timeout N` | the N-th timeout around the step has ended after it, and before the next call |
+| `failed NAME⇥cut N` | for the N-th time, another timer has cancelled calls that begin with this one |
+| `failed NAME⇥after timeouts` | `places`: the call sites of timeouts that had no call, and have led to this one |
 | `until N NAME` | `until`: the deadline of a run's N-th wait for a value or for children, counted from 1; `wants` |
 | `refused NAME` | `wants` and `refused`, as of the last run that was told only values of other types |
 | `ended N NAME` | `timed_out`: whether children were unfinished when a run first found that deadline passed |
@@ -36,9 +41,12 @@ if TYPE_CHECKING:
     from leveret._structs import Gate
 
 __all__ = [
+    "AFTER_TIMEOUTS",
     "BEFORE_UNDO",
     "CATCHES",
     "CAUGHT",
+    "CAUSE",
+    "CUT",
     "ENDED",
     "FAILED",
     "PASSED",
@@ -47,10 +55,12 @@ __all__ = [
     "RETURNED",
     "SPARED",
     "STEP",
+    "TIMEOUT",
     "UNDOES",
     "UNTIL",
     "VERSION",
     "VERSIONS",
+    "WAIT",
     "WAKE_UP",
     "WOKEN",
     "Kind",
@@ -79,6 +89,11 @@ PASSED = "passed "
 BEFORE_UNDO = "before undo"
 SPARED = "spared "
 CAUGHT = "caught "
+WAIT = "\twait "
+CAUSE = "\tcause"
+TIMEOUT = "\ttimeout "
+CUT = "\tcut "
+AFTER_TIMEOUTS = "\tafter timeouts"
 VERSION = "version"
 VERSIONS = "versions"
 """The gate with an empty entry `N TASK` for each version above 1 with which a job has begun."""

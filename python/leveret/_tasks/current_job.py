@@ -203,7 +203,7 @@ class CurrentJob:
     def waiting(self) -> bool:
         """Whether this run ends because the job has to wait. For middleware, which gets no exception then."""
         steps = self._spec and self._probe.steps()
-        return bool(steps and steps.wait)
+        return bool(steps and steps.run.wait)
 
     @property
     def version(self) -> int:
@@ -213,8 +213,8 @@ class CurrentJob:
         """
         steps = self._steps
         with steps.recording_outage():
-            _ = steps.entries
-        return steps.version.number
+            _ = steps.journal.entries
+        return steps.journal.version.number
 
     @property
     def _steps(self) -> Steps:
@@ -251,8 +251,7 @@ class CurrentJob:
         """
         from leveret._workflows.step_functions import step
 
-        steps = self._steps
-        result: _R = steps.blocking("step", step, steps, name, function, args, kwargs, name=name)
+        result: _R = self._steps.blocking("step", step, name, function, args, kwargs)
         return result
 
     @overload
@@ -269,8 +268,7 @@ class CurrentJob:
         """
         from leveret._workflows.step_functions import step_async
 
-        steps = self._steps
-        return await steps.awaiting(step_async, steps, name, function, args, kwargs, method="step", name=name)
+        return await self._steps.awaiting("step", step_async, name, function, args, kwargs)
 
     def undo(self, name: str, function: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         """Run a step that takes earlier work back. No failure before it is retried, even if the handler raises it.
@@ -283,8 +281,7 @@ class CurrentJob:
         """
         from leveret._workflows.step_functions import step
 
-        steps = self._steps
-        result: _R = steps.blocking("undo", step, steps, name, function, args, kwargs, name=name)
+        result: _R = self._steps.blocking("undo", step, name, function, args, kwargs)
         return result
 
     @overload
@@ -301,8 +298,7 @@ class CurrentJob:
         """
         from leveret._workflows.step_functions import step_async
 
-        steps = self._steps
-        return await steps.awaiting(step_async, steps, name, function, args, kwargs, method="undo", name=name)
+        return await self._steps.awaiting("undo", step_async, name, function, args, kwargs)
 
     def sleep(self, name: str, time: float | timedelta | datetime, /) -> None:
         """Wait without a thread: for seconds or a timedelta, or until a datetime with a time zone.
@@ -314,16 +310,13 @@ class CurrentJob:
         """
         from leveret._workflows.waits import sleep
 
-        steps = self._steps
-        steps.blocking("sleep", sleep, steps, name, time, name=name)
+        self._steps.blocking("sleep", sleep, name, time)
 
     async def sleep_async(self, name: str, time: float | timedelta | datetime, /) -> None:
         """Do what `sleep` does, without blocking the event loop."""
-        from leveret._workflows.children.groups import in_thread
         from leveret._workflows.waits import sleep
 
-        steps = self._steps
-        await steps.awaiting(in_thread, sleep, steps, name, time, method="sleep", name=name)
+        await self._steps.awaiting("sleep", sleep, name, time)
 
     @overload
     def receive(self, name: str, /, *, type: type[_R], timeout: float | timedelta | None = ...) -> _R: ...
@@ -365,10 +358,7 @@ class CurrentJob:
         """
         from leveret._workflows.waits import receive
 
-        steps = self._steps
-        return steps.blocking(
-            "receive", receive, steps, name, type, timeout, () if default is _RAISE else (default,), name=name
-        )
+        return self._steps.blocking("receive", receive, name, type, timeout, () if default is _RAISE else (default,))
 
     @overload
     async def receive_async(self, name: str, /, *, type: type[_R], timeout: float | timedelta | None = ...) -> _R: ...
@@ -398,12 +388,10 @@ class CurrentJob:
         default: Any = _RAISE,
     ) -> Any:
         """Do what `receive` does, without blocking the event loop."""
-        from leveret._workflows.children.groups import in_thread
         from leveret._workflows.waits import receive
 
-        steps = self._steps
         given = () if default is _RAISE else (default,)
-        return await steps.awaiting(in_thread, receive, steps, name, type, timeout, given, method="receive", name=name)
+        return await self._steps.awaiting("receive", receive, name, type, timeout, given)
 
     @overload
     def start(self, name: str, jobs: Iterable[_Call[Coroutine[Any, Any, _R]]], /) -> Children[_R]: ...
@@ -428,8 +416,7 @@ class CurrentJob:
         """
         from leveret._workflows.children.groups import start
 
-        steps = self._steps
-        return Children(steps.blocking("start", start, steps, name, jobs, name=name))
+        return Children(self._steps.blocking("start", start, name, jobs))
 
     @overload
     async def start_async(self, name: str, jobs: Iterable[_Call[Coroutine[Any, Any, _R]]], /) -> Children[_R]: ...
@@ -439,10 +426,9 @@ class CurrentJob:
     async def start_async(self, name: str, jobs: Iterable[_AnyCall], /) -> Children[Any]: ...
     async def start_async(self, name: str, jobs: Iterable[Any], /) -> Children[Any]:
         """Do what `start` does, without blocking the event loop. Another thread reads `jobs`."""
-        from leveret._workflows.children.groups import in_thread, start
+        from leveret._workflows.children.groups import start
 
-        steps = self._steps
-        return Children(await steps.awaiting(in_thread, start, steps, name, jobs, method="start", name=name))
+        return Children(await self._steps.awaiting("start", start, name, jobs))
 
     @overload
     def call(
@@ -455,11 +441,11 @@ class CurrentJob:
     def call(self, name: str, job: Any, /, *, timeout: float | timedelta | None = MONTH) -> Any:
         """Start one child, wait for it without a thread, and return its result. Raises as `Children.results`."""
         steps = self._steps
-        if replay := steps.replay_of(name):
-            return replay().result
+        if parse := steps.replay.shortcut(name, steps.loop):
+            return parse().result
         from leveret._workflows.children.groups import call
 
-        return steps.blocking("call", call, steps, name, job, timeout, name=name)
+        return steps.blocking("call", call, name, job, timeout)
 
     @overload
     async def call_async(
@@ -472,11 +458,11 @@ class CurrentJob:
     async def call_async(self, name: str, job: Any, /, *, timeout: float | timedelta | None = MONTH) -> Any:
         """Do what `call` does, without blocking the event loop."""
         steps = self._steps
-        if replay := steps.replay_of(name, is_async=True):
-            return replay().result
-        from leveret._workflows.children.groups import call, in_thread
+        if parse := steps.replay.shortcut(name, steps.loop, is_async=True):
+            return parse().result
+        from leveret._workflows.children.groups import call
 
-        return await steps.awaiting(in_thread, call, steps, name, job, timeout, method="call", name=name)
+        return await steps.awaiting("call", call, name, job, timeout)
 
     def __repr__(self) -> str:
         """Return the task and the id."""

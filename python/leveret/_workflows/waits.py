@@ -13,7 +13,7 @@ from leveret._base.errors import ResultMismatch, TimedOut, Unsupported
 from leveret._jobs.step_values import codec_of
 from leveret._jobs.steps_format import REFUSED, STEP, UNTIL, WAKE_UP, WOKEN, Step, entries, first_told, read_step
 from leveret._jobs.wanted import schema_of
-from leveret._workflows.asyncio_support.timeout_scopes import inside_step
+from leveret._workflows.replay.calls import inside_step
 from leveret._workflows.waiting import final
 
 if TYPE_CHECKING:
@@ -32,45 +32,37 @@ _TIMED_OUT = b'{"timed_out":true}'
 
 def check_may_wait(steps: Steps, doing: str) -> None:
     """Raise if the job cannot wait here, whether or not it would have to."""
-    if steps.is_ordered:
-        raise final(
-            Unsupported(
-                f'cannot {doing} in "{steps.job.task}": its queue is ordered, so later jobs would wait behind this '
-                "one; send a job of another task that waits"
-            )
-        )
+    if steps.run.is_ordered:
+        why = "its queue is ordered, so later jobs would wait behind this one; send a job of another task that waits"
+        raise final(Unsupported(f'cannot {doing} in "{steps.run.job.task}": {why}'))
     if (step := inside_step.get()) is not None:
-        raise final(
-            RuntimeError(
-                f'cannot {doing} inside the step "{step}": its function would run again after the wait; move the '
-                "wait out of the step"
-            )
-        )
+        why = "its function would run again after the wait; move the wait out of the step"
+        raise final(RuntimeError(f'cannot {doing} inside the step "{step}": {why}'))
 
 
 def deadline(steps: Steps, kind: Kind, name: str, number: int, timeout: int, *, wants: Any = None) -> int:  # noqa: PLR0913 - the last is named
     """Return when a wait times out. It is stored when the job first has to wait."""
     key = f"{UNTIL}{number} {name}"
-    stored = steps.find(key)
+    stored = steps.journal.find(key)
     if stored is None:
-        steps.quota.reserve(UNTIL, kind, name)
-        stored = steps.put(key, Step(until=now() + timeout, wants=wants))
+        steps.journal.reserve(UNTIL, kind, name)
+        stored = steps.journal.put(key, Step(until=now() + timeout, wants=wants))
     return stored.until
 
 
 def sleep(steps: Steps, name: str, time: float | timedelta | datetime) -> None:
     """Do what `CurrentJob.sleep` describes."""
     check_may_wait(steps, "sleep")
-    stored = steps.begin("sleep", name)
+    stored = steps.replay.begin("sleep", name)
     if stored is None:  # only now, because a later run may compute a negative time
         try:
             until = moment(time, "time") if isinstance(time, datetime) else now() + milliseconds(time, "time")
         except (TypeError, ValueError) as error:
-            raise steps.refusal("sleep", name, str(error), type(error)) from None
+            raise steps.run.refusal("sleep", name, str(error), type(error)) from None
         stored = steps.put_step("sleep", name, b'{"until":%d}' % until) or Step(until=until)
     with steps.catch.waiting(name):
-        if now() < stored.until and steps.read(woken := WOKEN + name) is None:
-            raise steps.waiting(f'for the end of the sleep "{name}"', stored.until, keys=(woken, woken + "\x01"))
+        if now() < stored.until and steps.journal.read(woken := WOKEN + name) is None:
+            raise steps.run.waiting(f'for the end of the sleep "{name}"', stored.until, keys=(woken, woken + "\x01"))
 
 
 def timeout_of(steps: Steps, kind: Kind, name: str, number: int, timeout: Timeout) -> int:
@@ -78,35 +70,35 @@ def timeout_of(steps: Steps, kind: Kind, name: str, number: int, timeout: Timeou
     try:
         return _CENTURY if timeout is None else milliseconds(timeout, "timeout")
     except (TypeError, ValueError) as error:
-        start = steps.find(f"{STEP}{name}") if kind == "start" and number == 1 else None
-        if (start is not None and start.until) or steps.find(f"{UNTIL}{number} {name}"):
+        start = steps.journal.find(f"{STEP}{name}") if kind == "start" and number == 1 else None
+        if (start is not None and start.until) or steps.journal.find(f"{UNTIL}{number} {name}"):
             return 0
-        raise steps.refusal(kind, name, str(error), type(error)) from None
+        raise steps.run.refusal(kind, name, str(error), type(error)) from None
 
 
 def receive(steps: Steps, name: str, annotation: Any, timeout: Timeout, default: tuple[Any, ...]) -> Any:
     """Do what `CurrentJob.receive` describes. `default` is empty, or has the one value."""
     check_may_wait(steps, "receive")
-    stored = steps.begin("receive", name)
+    stored = steps.replay.begin("receive", name)
     codec = codec_of(annotation)
     if stored is None:
         members = _told(steps, name, annotation, timeout_of(steps, "receive", name, 1, timeout))
         stored = steps.put_step("receive", name, members) or read_step(members)
     if not stored.timed_out:
-        return steps.value("receive", name, stored, codec)
+        return steps.journal.value("receive", name, stored, codec)
     if default:
         return default[0]
     why = "nobody has told it in time; pass default=… to go on without it, or give new jobs a longer timeout"
-    raise steps.refusal("receive", name, why, TimedOut)
+    raise steps.run.refusal("receive", name, why, TimedOut)
 
 
 def _told(steps: Steps, name: str, annotation: Any, timeout: int) -> bytes:
     """Return what the job was told, or that the time is over, as a JSON object. Otherwise raise `Waiting`."""
-    gate = f"told {steps.id}"
-    first, behind = first_told(name, steps.first_since), f"{name}\x0b"
-    stored = steps.find(f"{UNTIL}1 {name}")
+    gate = f"told {steps.run.id}"
+    first, behind = first_told(name, steps.run.first_since), f"{name}\x0b"
+    stored = steps.journal.find(f"{UNTIL}1 {name}")
     wrong, refused = None, 0
-    for key, value, _, told_at in entries(steps.client, gate, first, limit=1):
+    for key, value, _, told_at in entries(steps.run.client, gate, first, limit=1):
         if key >= name + WAKE_UP:
             behind = min(key, behind)
             break
@@ -120,15 +112,15 @@ def _told(steps: Steps, name: str, annotation: Any, timeout: int) -> bytes:
         else:
             return value
     if wrong is not None:
-        refusal = Step(wants=schema_of(annotation), refused=refused)
-        steps.write(REFUSED + name, msgspec.json.encode(refusal), failed=True)  # so that a later run can replace it
+        refusal = msgspec.json.encode(Step(wants=schema_of(annotation), refused=refused))
+        steps.journal.write(REFUSED + name, refusal, failed=True)  # so that a later run can replace it
         why = f"what it was told has another type: {wrong}; a replay takes the first told value that fits"
-        raise steps.refusal("receive", name, why, ResultMismatch)
+        raise steps.run.refusal("receive", name, why, ResultMismatch)
     until = deadline(steps, "receive", name, 1, timeout, wants=schema_of(annotation))
     if now() < until:
         why = f'to be told "{name}", for at most {duration((until - now()) / 1000)}'
-        raise steps.waiting(why, until, gate, keys=(first, behind))
+        raise steps.run.waiting(why, until, gate, keys=(first, behind))
     # A value may have come just now, or be in an open transaction. Its sender was told that it counts.
-    if steps.client.keep_entry(gate, steps.id, first, _TIMED_OUT) is not None:
+    if steps.run.client.keep_entry(gate, steps.run.id, first, _TIMED_OUT) is not None:
         return _told(steps, name, annotation, timeout)
     return _TIMED_OUT

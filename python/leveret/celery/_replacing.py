@@ -53,7 +53,7 @@ def replace_by_job(app: Any, prepared: _sending.Prepared) -> None:
 
 def earlier(job: Any) -> leveret.Children[Any] | None:
     """Return the replacement that an earlier run has started. Only a job with steps asks the store."""
-    is_replaced = job._probe.has_steps() and job._steps.find(STEP + _NAME) is not None  # noqa: SLF001 - nothing public only asks
+    is_replaced = job._probe.has_steps() and job._steps.journal.find(STEP + _NAME) is not None  # noqa: SLF001 - nothing public only asks
     return job.start(_NAME, ()) if is_replaced else None
 
 

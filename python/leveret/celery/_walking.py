@@ -60,7 +60,7 @@ class _Walk:
         """Whether `start` has accepted all jobs of `_calls`. After that, it refuses only their ids."""
 
     def _has_done(self, name: str) -> bool:
-        return self._kept.find(STEP + name) is not None
+        return self._kept.journal.find(STEP + name) is not None
 
     def _is_passing(self, error: Exception) -> bool:
         """Tell whether a retry may help."""
@@ -199,7 +199,7 @@ class _Walk:
                 if self._is_passing(error):
                     raise
                 return False  # `run` meets it again, and ends the chain
-            _, kept, _, _ = next(entries(self._kept.client, self._kept.gate, f"{STEP}step 0"))
+            _, kept, _, _ = next(entries(self._kept.run.client, self._kept.run.gate, f"{STEP}step 0"))
             self._chain["begun"] = kept.decode()
         self._job.start("moved", [_flows.walking(self._app, self._chain, self._root, self._parent)])
         if first is not None:

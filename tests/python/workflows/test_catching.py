@@ -14,7 +14,7 @@ from leveret._admin.search import Filter
 from leveret._admin.waiting_jobs import cancel_matching
 from leveret._base.clock import now
 from leveret._tasks.publishing import connection_of
-from leveret._workflows.replay import catching
+from leveret._workflows.asyncio_support import interface
 from leveret.testing import Engine
 
 
@@ -481,7 +481,7 @@ def test_a_step_that_a_deployment_adds_in_front_of_finished_ones_is_named(app, s
 @pytest.mark.parametrize("together", [by_gather, by_task_group])
 @pytest.mark.parametrize("patience", [10, 0.01])
 def test_the_cancellation_waits_for_a_slow_branch_to_pass_its_steps(app, start, monkeypatch, together, patience):
-    monkeypatch.setattr(catching, "_PATIENCE", patience)
+    monkeypatch.setattr(interface, "_PATIENCE", patience)
     booked, pauses = set(), [0]
 
     @app.task(catch_cancel=True)

@@ -195,12 +195,12 @@ def test_a_job_that_has_stored_nothing_follows_a_rollback(app):
 
 
 def test_of_two_runs_with_different_versions_the_first_to_store_decides(app):
-    def as_the_other_run(steps):
-        steps.client.keep_entry(steps.gate, steps.id, "version", b"2")
+    def as_the_other_run(run):
+        run.client.keep_entry(run.gate, run.id, "version", b"2")
 
     @app.task(version=3, max_retries=0)
     def flow() -> int:
-        current_job().step("first", as_the_other_run, current_job()._steps)  # noqa: SLF001
+        current_job().step("first", as_the_other_run, current_job()._steps.run)  # noqa: SLF001
         return current_job().version
 
     with Engine(app) as engine:

@@ -15,9 +15,9 @@ from leveret._admin.diagnose import why
 from leveret._admin.waiting_jobs import run_now
 from leveret._jobs.steps_format import FAILED, STEP
 from leveret._tasks.publishing import connection_of
-from leveret._workflows import steps
 from leveret._workflows.children import groups
 from leveret._workflows.journal import entries
+from leveret._workflows.run import Run
 from leveret.testing import Engine
 
 DAY = 86_400
@@ -53,7 +53,7 @@ def reads(app, monkeypatch):
 
             return call
 
-    monkeypatch.setattr(steps.Steps, "client", Counting())
+    monkeypatch.setattr(Run, "client", Counting())
     return counts
 
 

@@ -26,7 +26,7 @@ import anyio
 import leveret
 import pytest
 from leveret._tasks.publishing import connection_of
-from leveret._workflows.steps import Steps
+from leveret._workflows.run import Run as StepsRun
 from leveret._workflows.waiting import leaves
 from leveret.testing import Engine
 from support.event_loops import FACTORIES, LOOPS, MAKERS, app_with
@@ -332,13 +332,13 @@ def run_job(ledger, monkeypatch, cancel_at=None):
     async def coroutine():
         await Run(ledger, child).handler()
 
-    def client(steps):
+    def client(run):
         if ledger.strikes():
             raise leveret.BrokerUnavailable("the store is away")
-        return steps.connection.client()
+        return run.connection.client()
 
-    monkeypatch.setattr(Steps, "client", property(client))
-    monkeypatch.setattr(Steps, "_grace_is_short", lambda _steps: ledger.strikes(), raising=False)
+    monkeypatch.setattr(StepsRun, "client", property(client))
+    monkeypatch.setattr(StepsRun, "grace_is_short", lambda _run: ledger.strikes())
     declare = app.task(name="flow", max_retries=6, backoff=lambda _: 1, catch_cancel=cancel_at is not None)
     flow = declare(coroutine if ledger.program.is_async else plain)
     with app, Engine(app) as engine:

@@ -415,7 +415,7 @@ def test_a_timeout_around_the_wait_for_children_is_final_and_ends_that_wait(app,
         children = await job.start_async("bank a", [child.args()])
 
         async def busy():
-            await asyncio.to_thread(until, lambda: job._steps._raised and True, "the children are missed")  # noqa: SLF001
+            await asyncio.to_thread(until, lambda: job._steps.loop._raised and True, "the children are missed")  # noqa: SLF001
             timeout.reschedule(asyncio.get_running_loop().time() + 0.001)
             await may_end.wait()
 

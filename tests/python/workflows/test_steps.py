@@ -17,8 +17,8 @@ from leveret import current_job
 from leveret._base.clock import now
 from leveret._jobs.steps_format import entries, last_gates
 from leveret._tasks.publishing import connection_of
-from leveret._workflows import steps
-from leveret._workflows.journal import quota
+from leveret._workflows.journal import journal
+from leveret._workflows.run import Run
 from leveret.testing import Engine
 from support.processes import until
 
@@ -196,7 +196,7 @@ def test_steps_have_a_size_in_all(app, calls):
 
 
 def test_a_job_has_a_limited_number_of_waits(app, monkeypatch):
-    monkeypatch.setattr(quota, "_MOST_STEPS", 3)
+    monkeypatch.setattr(journal, "_MOST_STEPS", 3)
     late = app.task(name="late")(lambda: None)
 
     def flow():
@@ -219,7 +219,7 @@ def test_a_run_reads_its_steps_once_and_each_new_step_is_one_change(app, calls, 
             current_job().step(f"step {number}", int)
         current_job().sleep("again", 1)
 
-    monkeypatch.setattr(steps.Steps, "client", Counting())
+    monkeypatch.setattr(Run, "client", Counting())
     run_once(app, flow)
     assert calls == {"read_entries": 2, "keep_entry": 21}
 
@@ -325,7 +325,7 @@ def test_a_run_that_cannot_reach_the_store_is_not_an_attempt(app, calls, monkeyp
     def sends_elsewhere():
         raise leveret.BrokerUnavailable("another broker")
 
-    monkeypatch.setattr(steps.Steps, "client", property(unreliable))
+    monkeypatch.setattr(Run, "client", property(unreliable))
     dead = run_once(app, lambda: current_job().step("x", sends_elsewhere), max_retries=0)
     assert (dead.attempts, dead.message) == (1, "another broker")
 
@@ -337,7 +337,7 @@ def test_an_outage_repeats_no_step_of_a_job_that_must_not_start_twice(app, calls
             raise leveret.BrokerUnavailable("the store")
         return client_of(app)
 
-    monkeypatch.setattr(steps.Steps, "client", property(unreliable))
+    monkeypatch.setattr(Run, "client", property(unreliable))
     dead = run_once(app, lambda: current_job().step("charge", calls.update, "x"), max_retries=0, max_crashes=1)
     assert (calls["x"], dead.message) == (1, "the store")
 

@@ -3,52 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 import weakref
-from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
 from leveret._workflows.asyncio_support.internals import gatherer_of, gathers_of, is_in_race
+from leveret._workflows.replay.calls import Branch, Fork, current_branch, is_within
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = [
-    "Branch",
-    "adopt",
-    "are_others_alive",
-    "here",
-    "is_older_sibling",
-    "is_raced",
-    "is_within",
-    "left_behind",
-    "make_task",
-    "tick",
-    "watched",
-]
+__all__ = ["adopt", "are_others_alive", "here", "is_raced", "left_behind", "make_task", "watched"]
 
 _DEEPEST = 64
 """A task below so many others counts as part of its parent, so that a chain of tasks does not fill the memory."""
 
-tick = itertools.count(1).__next__
-"""Orders the events of this process."""
-
-
-class Fork:
-    """A task, and the tick at which it was made or first seen."""
-
-    is_early = False
-    """Whether it has run before the loop has returned it. Then its siblings may be unknown yet."""
-
-    def __init__(self) -> None:
-        self.made = tick()
-        self.task: Callable[[], asyncio.Task[Any] | None] | None = None
-
-
-Branch = tuple[Fork, ...]
-"""The tasks on the way from the handler to some code."""
 watched: weakref.WeakSet[asyncio.AbstractEventLoop] = weakref.WeakSet()
-_inherited: ContextVar[Branch] = ContextVar("leveret.branch", default=())
 _branches: weakref.WeakKeyDictionary[object, Branch] = weakref.WeakKeyDictionary()
 """By task. A loop has that of the task which it is making, because an eager task runs before it is returned."""
 
@@ -60,9 +29,9 @@ def here() -> Branch:
     except RuntimeError:  # in a thread
         task = None
     if task is None or task.get_loop() not in watched:
-        return _inherited.get()
-    if (branch := _branch_of(task)) != _inherited.get():
-        _inherited.set(branch)
+        return current_branch.get()
+    if (branch := _branch_of(task)) != current_branch.get():
+        current_branch.set(branch)
     return branch
 
 
@@ -71,7 +40,7 @@ def _branch_of(task: asyncio.Task[Any]) -> Branch:
         return branch
     if (branch := _branches.pop(task.get_loop(), None)) is None:  # by `asyncio.Task`, perhaps its parent too
         parent = gatherer_of(task)
-        branch = _below(_inherited.get() if parent is None else _branch_of(parent))
+        branch = _below(current_branch.get() if parent is None else _branch_of(parent))
     if branch:
         branch[-1].is_early = True
     return _register(task, branch)
@@ -89,40 +58,30 @@ def _register(task: asyncio.Task[Any], branch: Branch) -> Branch:
 
 def adopt(task: asyncio.Task[Any]) -> Branch:
     """Return the branch of a task that was made before its loop was watched."""
-    return _register(task, _below(_inherited.get()) if gathers_of(task) else _inherited.get())
+    return _register(task, _below(current_branch.get()) if gathers_of(task) else current_branch.get())
 
 
 def make_task(loop: asyncio.AbstractEventLoop, create: Callable[[], asyncio.Task[Any]], context: Any) -> Any:
     """Record the task that `create` returns. One that a callback starts in a given context continues that context."""
     goes_on = None if asyncio.current_task(loop) else context
-    branch: Branch = _below(here()) if goes_on is None else goes_on.get(_inherited, ())
+    branch: Branch = _below(here()) if goes_on is None else goes_on.get(current_branch, ())
     if not branch and loop.get_task_factory() is None:  # the short way for the task of each job
         _branches[task := create()] = branch
         return task
     _branches[loop] = branch
-    token = _inherited.set(branch)
+    token = current_branch.set(branch)
     try:
         _register(task := create(), branch)
         return task
     finally:
-        _inherited.reset(token)
+        current_branch.reset(token)
         _branches.pop(loop, None)
-
-
-def is_older_sibling(of: Branch, at: int) -> bool:
-    """Return whether the caller is in a task that ran next to a branch at some tick, and is not above it."""
-    return next((mine.made < at for mine, its in zip(here(), (*of, None), strict=False) if mine != its), False)
 
 
 def are_others_alive(since: int, known: list[Branch]) -> bool:
     """Return whether the loop has a task that was made after some tick, and is above none of the `known` branches."""
     alive = (_branches.get(task) for task in asyncio.all_tasks())
     return any(each and each[0].made > since and not any(is_within(its, each) for its in known) for each in alive)
-
-
-def is_within(inner: Branch, outer: Branch) -> bool:
-    """Return whether a branch is another one, or below it."""
-    return inner[: len(outer)] == outer
 
 
 def left_behind(of: Branch) -> int:

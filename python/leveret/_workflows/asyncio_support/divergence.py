@@ -12,45 +12,28 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from leveret._base.blocking import new_lock
-from leveret._jobs.steps_format import STEP
-from leveret._workflows.asyncio_support.branches import is_older_sibling, is_within
-from leveret._workflows.asyncio_support.call_sites import may_be_same
+from leveret._jobs.steps_format import AFTER_TIMEOUTS, STEP
+from leveret._workflows.asyncio_support.branches import here
 from leveret._workflows.asyncio_support.replay_order import LAST
-from leveret._workflows.asyncio_support.timeout_scopes import inside_step, run_scopes, scopes_around
+from leveret._workflows.asyncio_support.timeout_scopes import may_be_same, run_scopes, scopes_around
 from leveret._workflows.asyncio_support.timers import EARLY
+from leveret._workflows.journal.entries import lazy_property
 from leveret._workflows.journal.step_errors import StoredError, with_error
-from leveret._workflows.lazy import lazy_property
+from leveret._workflows.replay.calls import inside_step, is_older_sibling, is_within
 from leveret._workflows.waiting import leaves
 
 if TYPE_CHECKING:
-    from leveret._core import Client
-    from leveret._workflows.asyncio_support.branches import Branch
     from leveret._workflows.asyncio_support.replay_order import ReplayOrder
     from leveret._workflows.asyncio_support.timeout_scopes import Scope
-    from leveret._workflows.journal.entries import Entries
-    from leveret._workflows.replay.failures import Call, Failures
+    from leveret._workflows.replay.calls import Branch, Call
+    from leveret._workflows.replay.decision import Replay
 
 __all__ = ["Divergence", "with_scopes"]
-
-_SUFFIX = "\tafter timeouts"
-"""Follows the name of a call in the key of the call sites that have timed out before it."""
-
-
-class _Steps(Protocol):
-    """What is needed of `Steps`."""
-
-    failures: Failures
-
-    @property
-    def entries(self) -> Entries: ...
-    @property
-    def client(self) -> Client: ...
-    def read(self, key: str) -> bytes | None: ...
 
 
 class _Enclosed(msgspec.Struct):
@@ -67,7 +50,7 @@ def with_scopes(members: bytes) -> bytes:
 
 
 def _follows(call: Call, scope: Scope) -> bool:
-    if scope.step != inside_step.get() or is_older_sibling(scope.branch, scope.ended):
+    if scope.step != inside_step.get() or is_older_sibling(here(), scope.branch, scope.ended):
         return False
     if is_within(call.branch, scope.branch):
         return True
@@ -78,10 +61,8 @@ def _follows(call: Call, scope: Scope) -> bool:
 class Divergence:
     """The two rules in one run."""
 
-    def __init__(self, steps: _Steps, met: set[str]) -> None:
-        """Create it. `met` always has the names that the run has used."""
-        self._steps = steps
-        self._met = met
+    def __init__(self, replay: Replay) -> None:
+        self._run, self._journal, self._failures = replay.run, replay.journal, replay.failures
         self._lock = new_lock()
         self._ended: list[Scope] = []
         """Those from which the run has not gone on yet."""
@@ -92,20 +73,20 @@ class Divergence:
     @lazy_property
     def ahead(self) -> dict[str, list[str]]:
         """The call sites that have timed out in earlier runs, by the call after them. Read the entries first."""
-        failures = self._steps.failures
-        names = {each for each in self._steps.entries.failed if each.endswith(_SUFFIX)}
-        failures.unmet.difference_update(names)
-        return {each.removesuffix(_SUFFIX): entry.places for each in names if (entry := failures.earlier(each))}
+        names = {each for each in self._journal.entries.failed if each.endswith(AFTER_TIMEOUTS)}
+        self._failures.unmet.difference_update(names)
+        earlier = self._failures.earlier
+        return {each.removesuffix(AFTER_TIMEOUTS): entry.places for each in names if (entry := earlier(each))}
 
     @lazy_property
     def _enclosed(self) -> dict[str, list[tuple[str, str]]]:
         """The scopes of the stored steps."""
-        entries, read = self._steps.entries, msgspec.json.Decoder(_Enclosed).decode
-        entries.read_all(self._steps.client)
+        entries, read = self._journal.entries, msgspec.json.Decoder(_Enclosed).decode
+        entries.read_all(self._run.client)
         return {name: read(entries.values[STEP + name]).blocks for name in entries.times}
 
     def _is_new(self, call: Call) -> bool:
-        return call.name not in self._steps.entries.failed and self._steps.read(call.key) is None
+        return call.name not in self._journal.entries.failed and self._journal.read(call.key) is None
 
     # Going on from a timeout
 
@@ -128,7 +109,7 @@ class Divergence:
         error, scopes = call.handled, run_scopes.get()
         if not (isinstance(error, TimeoutError) and isinstance(error.__context__, asyncio.CancelledError)):
             return False
-        return not (scopes and scopes.has_timed_out) and self._steps.failures.is_from_outside(error)
+        return not (scopes and scopes.has_timed_out) and self._failures.is_from_outside(error)
 
     def go_on(self, call: Call) -> None:
         """Store the timeouts from which a call goes on. Raise if one has hidden a stored step. Blocks."""
@@ -147,20 +128,20 @@ class Divergence:
             scope.may_end = True
         if new:
             entry = with_error(StoredError(places=known + new), TimeoutError())
-            self._steps.failures.store(call.name + _SUFFIX, entry)
+            self._failures.store(call.name + AFTER_TIMEOUTS, entry)
         if (known or new) and call.method == "step" and call.handled is not None:
             self._handled[call.name] = call.handled
 
     def _check_hidden(self, call: Call, scope: Scope | None) -> None:
         """Raise if a timeout has taken the run past a stored step. None stands for any scope."""
         for name, scopes in self._enclosed.items():
-            for site, first in () if name in self._met else scopes:
+            for site, first in () if name in self._run.names else scopes:
                 if scope is None or (scope.first in {"", first} and may_be_same(site, scope.site)):
                     raise self._stop(call, name)
         if scope is not None and scope.first:  # an earlier run may have left it in time, and gone on
-            times = self._steps.entries.times
+            times = self._journal.entries.times
             newest = max(times.values(), default=0)
-            if name := next((each for each, at in times.items() if at == newest and each not in self._met), ""):
+            if name := next((each for each, at in times.items() if at == newest and each not in self._run.names), ""):
                 raise self._stop(call, name)
 
     def _stop(self, call: Call, stored: str) -> RuntimeError:
@@ -171,17 +152,16 @@ class Divergence:
             "into steps, or move the timeout into the step's function"
         )
         call.is_dropped = True
-        self._steps.failures.record_outage(_SUFFIX, error)
+        self._failures.record_outage(AFTER_TIMEOUTS, error)
         return error
 
     def take_back(self, error: BaseException) -> None:
         """Forget the timeout with which the run has ended, as `Failures.judge` does. Blocks."""
         for name, handled in self._handled.copy().items():
             is_cancellation = isinstance(handled, asyncio.CancelledError)
-            if any(
-                each in leaves(handled) or (is_cancellation and each.__context__ is handled) for each in leaves(error)
-            ):
-                self._steps.failures.store(name + _SUFFIX, StoredError())
+            ends = leaves(error)
+            if any(each in leaves(handled) or (is_cancellation and each.__context__ is handled) for each in ends):
+                self._failures.store(name + AFTER_TIMEOUTS, StoredError())
 
     def close(self) -> None:
         """Drop the exceptions."""
@@ -196,7 +176,7 @@ class Divergence:
         calls = [name for name, sites in self.ahead.items() for each in sites if may_be_same(each, scope.site)]
         if not scope.is_repeated and self._repeats[scope.branch, scope.site] >= len(calls):
             return None  # a deployment has removed that call
-        return next((each for each in calls if each not in self._met), None)
+        return next((each for each in calls if each not in self._run.names), None)
 
     async def repeat(self, call: Call, order: ReplayOrder) -> None:
         """Let the scopes around a new call time out, if an earlier run has not come to any call in them."""
@@ -215,7 +195,7 @@ class Divergence:
                     await asyncio.sleep(EARLY)
                 await asyncio.sleep(2 * EARLY)
             await order.take(LAST)
-        self._steps.failures.check_store()
+        self._failures.check_store()
         call.is_dropped = False
 
     def enter(self, call: Call) -> None:

@@ -74,9 +74,6 @@ def check_internals() -> None:
     for each in futures:
         each.set_result(None)
     if missing := [f"asyncio.{name}" for name, is_found in found.items() if not is_found]:
-        raise final(
-            Unsupported(
-                f"cannot use steps in a coroutine: Leveret cannot follow {', '.join(missing)} in this Python "
-                f"{sys.version.split()[0]}; upgrade Leveret or use an older Python, and replay the job"
-            )
-        )
+        why = f"Leveret cannot follow {', '.join(missing)} in this Python {sys.version.split()[0]}"
+        remedy = "upgrade Leveret or use an older Python, and replay the job"
+        raise final(Unsupported(f"cannot use steps in a coroutine: {why}; {remedy}"))

@@ -12,13 +12,14 @@ import math
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from leveret._workflows.asyncio_support.branches import here, left_behind, tick
+from leveret._workflows.asyncio_support.branches import here, left_behind
 from leveret._workflows.asyncio_support.timers import seconds_left
+from leveret._workflows.replay.calls import tick
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
-    from leveret._workflows.replay.failures import Call
+    from leveret._workflows.replay.calls import Call
 
 __all__ = ["LAST", "ReplayOrder"]
 

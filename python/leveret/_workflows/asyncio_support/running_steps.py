@@ -1,51 +1,59 @@
-"""The steps of a run whose functions are running. A retry or an undo must not overtake them."""
+"""The threads in which coroutines run what blocks, and the running steps. A retry or an undo must not overtake them."""
 
 from __future__ import annotations
 
 import asyncio
+import os
+import sys
 import time
 from concurrent import futures
 from concurrent.futures import Future
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from contextvars import copy_context
+from functools import cache
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from leveret._workflows.asyncio_support.timers import seconds_left, timers_around
+from leveret._base.errors import JobCancelled, SoftTimeLimit
+from leveret._workflows.asyncio_support.timers import Timer, seconds_left, timers_around
+from leveret._workflows.waiting import is_wait
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
-    from leveret._workflows.asyncio_support.timers import Timer
+    from leveret._workflows.replay.decision import Replay
 
-__all__ = ["RunningSteps"]
+__all__ = ["INTERRUPTIONS", "RunningSteps", "to_store_thread"]
 
+T = TypeVar("T")
+
+INTERRUPTIONS = (asyncio.CancelledError, SoftTimeLimit, JobCancelled, GeneratorExit)
 _MOST_THREADS = 32
-_CLOCK_TICK = 10
-"""Milliseconds by which the clock of the grace period may be behind."""
+"""For the plain functions of one job's steps. No job waits for those of another."""
+_STORE_THREADS = 64
+"""Further calls wait for one of them. An event loop's own are too few to share a round trip: six on two cores."""
+
+
+@cache
+def _executor(_process: int, threads: int, name: str) -> futures.Executor:
+    return futures.ThreadPoolExecutor(threads, name)
+
+
+async def to_store_thread(function: Callable[..., T], *args: Any) -> T:
+    """Do what `asyncio.to_thread` does, for a function that waits for the store."""
+    executor = _executor(os.getpid(), _STORE_THREADS, "leveret-store")
+    return await asyncio.get_running_loop().run_in_executor(executor, copy_context().run, lambda: function(*args))
 
 
 class RunningSteps:
     """Those of one run. Thread-safe."""
 
-    def __init__(self, grace_left: Callable[[], int | None]) -> None:
-        """Create it. `grace_left` gives the milliseconds until a stopping worker interrupts them."""
-        self._grace_left = grace_left
-        self.longest = 0.0
-        """Seconds of the slowest step."""
+    def __init__(self, replay: Replay) -> None:
+        self._replay, self._run = replay, replay.run
         self._begun: dict[Future[Any], list[Timer]] = {}
         """Each with the timeouts around it."""
         self.given_up: list[Future[Any]] = []
         """The threads whose callers were cancelled."""
         self._threads: dict[asyncio.AbstractEventLoop, asyncio.Semaphore] = {}
-
-    @property
-    def threads(self) -> asyncio.Semaphore:
-        """For the plain functions of steps in the caller's event loop."""
-        return self._threads.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(_MOST_THREADS))
-
-    @property
-    def are_cut_off(self) -> bool:
-        """Whether the grace period has ended."""
-        return (left := self._grace_left()) is not None and left <= _CLOCK_TICK
 
     @contextmanager
     def one(self) -> Generator[None]:
@@ -54,24 +62,27 @@ class RunningSteps:
         self._begun[done] = timers_around()
         began = time.monotonic()
         try:
+            self._replay.check_going()  # the run may have ended while this call was at the store
             yield
         finally:
-            self.longest = max(self.longest, time.monotonic() - began)
+            self._run.slowest_step = max(self._run.slowest_step, time.monotonic() - began)
             del self._begun[done]
             done.set_result(None)
 
-    async def result_of(self, thread: Future[Any]) -> Any:
-        """Wait for the thread of the caller's step, which goes on if the caller is cancelled."""
-        self._begun[thread] = timers_around()
-        thread.add_done_callback(self._begun.pop)
-        try:
-            return await asyncio.wrap_future(thread)
-        except asyncio.CancelledError:
-            self.given_up.append(thread)
-            thread.add_done_callback(self.given_up.remove)
-            raise
-        finally:
-            del thread  # its exception would keep this frame in a circle
+    async def in_thread(self, function: Callable[[], T]) -> T:
+        """Call the function of the caller's step in a thread, which goes on if the caller is cancelled."""
+        async with self._threads.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(_MOST_THREADS)):
+            thread = _executor(os.getpid(), sys.maxsize, "leveret-step").submit(copy_context().run, function)
+            self._begun[thread] = timers_around()
+            thread.add_done_callback(self._begun.pop)
+            try:
+                return await asyncio.wrap_future(thread)
+            except asyncio.CancelledError:
+                self.given_up.append(thread)
+                thread.add_done_callback(self.given_up.remove)
+                raise
+            finally:
+                del thread  # its exception would keep this frame in a circle
 
     def _each(self) -> Iterator[tuple[Future[Any], float | None]]:
         seen: set[Future[Any]] = set()
@@ -80,13 +91,16 @@ class RunningSteps:
                 seen.add(step)
                 yield step, seconds_left(timers)
 
-    def finish(self) -> None:
-        """Wait for each step, for as long as its timeouts leave it."""
-        for step, seconds in self._each():
-            futures.wait([step], seconds)
+    def finish(self, error: BaseException) -> None:
+        """End the run of a plain handler, and wait for the steps of other threads as long as their timeouts allow."""
+        self._run.is_ending = True
+        # With a TimeoutError, the handler may have given up on one, as by `Future.result`.
+        if not (isinstance(error, (*INTERRUPTIONS, TimeoutError)) or is_wait(error)):
+            for step, seconds in self._each():
+                futures.wait([step], seconds)
 
     async def finish_async(self) -> None:
-        """Do what `finish` does, without blocking the event loop."""
+        """Wait for each step as long as its timeouts allow."""
         for step, seconds in self._each():
             await _wait(step, seconds)
 

@@ -1,30 +1,58 @@
-"""What a run's timers have enclosed and cancelled. It is recorded from the handler's start, before it uses any step."""
+"""What a run's timers have enclosed and cancelled, from the handler's start. Later runs know each by its call site."""
 
 from __future__ import annotations
 
+import inspect
 import weakref
+import zlib
 from collections import deque
 from contextvars import ContextVar
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from leveret._workflows.asyncio_support.branches import here, tick
-from leveret._workflows.asyncio_support.call_sites import site_of
+from leveret._workflows.asyncio_support.branches import here
+from leveret._workflows.replay.calls import inside_step, tick
 
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
+    from types import CodeType
 
-    from leveret._workflows.asyncio_support.call_sites import Stack
+__all__ = ["Scope", "Scopes", "may_be_same", "run_scopes", "scopes_around", "stack_of"]
 
-__all__ = ["Scope", "Scopes", "inside_step", "run_scopes", "scopes_around"]
-
-inside_step: ContextVar[str | None] = ContextVar("leveret.step", default=None)
-"""The name of the step whose function runs."""
 run_scopes: ContextVar[Scopes | None] = ContextVar("leveret.scopes", default=None)
 """Set once the handler's task has made a timer or another task."""
 _MOST_ENDED = 10_000
 """As many as a job may have steps. In a job without steps, nothing takes them out."""
+Stack = tuple[tuple["CodeType", int], ...]
+"""The program's coroutines in a task, each with its line."""
+_ASYNC = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
+
+
+def stack_of(task: asyncio.Task[Any]) -> Stack:
+    """Return where the caller's task is."""
+    found: list[tuple[CodeType, int]] = []
+    frame, first = inspect.currentframe(), getattr(task.get_coro(), "cr_frame", None)
+    while frame is not None:
+        code = frame.f_code
+        if code.co_flags & _ASYNC and not str(frame.f_globals.get("__name__")).startswith(("asyncio.", "leveret.")):
+            found.append((code, frame.f_lineno))
+        frame = None if frame is first else frame.f_back
+    return tuple(found)
+
+
+def site_of(stack: Stack) -> str:
+    """Return three checksums: of the names of the functions, of their code, and of the lines in them."""
+    names = [code.co_name for code, _ in stack]
+    codes = [(zlib.crc32(code.co_code), zlib.crc32(code.co_linetable)) for code, _ in stack]
+    lines = [line - code.co_firstlineno for code, line in stack]
+    return " ".join(f"{zlib.crc32(ascii(each).encode()):x}" for each in (names, codes, lines))
+
+
+def may_be_same(one: str, other: str) -> bool:
+    """Compare two call sites. After a deployment has changed one of their functions, the lines say nothing."""
+    mine, its = one.split(), other.split()
+    return one == other or (mine[0] == its[0] and mine[1] != its[1])
 
 
 class Scope:
@@ -43,7 +71,6 @@ class Scope:
     """Whether a call waits for its end, because an earlier run has not come to any call in it."""
 
     def __init__(self, stack: Stack) -> None:
-        """Create it in its task."""
         self.stack = stack
         self.branch = here()
         self.step = inside_step.get()

@@ -17,26 +17,26 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from leveret._workflows.asyncio_support.branches import adopt, here, is_within, tick
+from leveret._jobs.steps_format import CUT, TIMEOUT
+from leveret._workflows.asyncio_support.branches import adopt, here
 from leveret._workflows.asyncio_support.internals import check_internals
 from leveret._workflows.asyncio_support.timeout_scopes import run_scopes, scopes_around
 from leveret._workflows.asyncio_support.timers import EARLY, Timer, last_timer, observe, timers_around, watch
-from leveret._workflows.lazy import lazy_property
-from leveret._workflows.replay.failures import Call
+from leveret._workflows.journal.entries import lazy_property
+from leveret._workflows.replay.calls import Call, is_within, tick
 from leveret._workflows.waiting import final
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
 
-    from leveret._workflows.asyncio_support.branches import Branch
     from leveret._workflows.asyncio_support.replay_order import ReplayOrder
-    from leveret._workflows.journal.entries import Entries
     from leveret._workflows.journal.step_errors import StoredError
-    from leveret._workflows.replay.failures import Failures
+    from leveret._workflows.replay.calls import Branch
+    from leveret._workflows.replay.decision import Replay
 
 __all__ = ["Timeouts"]
 
-_NAME = re.compile(r"(.*)\t(?:cut|timeout) \d+")
+_NAME = re.compile(rf"(.*)(?:{CUT}|{TIMEOUT})\d+")
 
 
 def _patience(entry: StoredError) -> float:
@@ -47,10 +47,8 @@ def _patience(entry: StoredError) -> float:
 class Timeouts:
     """Those of one run."""
 
-    def __init__(self, failures: Failures, entries: Callable[[], Entries | None]) -> None:
-        """Create it. `entries` returns the job's entries if they have been read."""
-        self._failures = failures
-        self._entries = entries
+    def __init__(self, replay: Replay) -> None:
+        self._journal, self._failures = replay.journal, replay.failures
         self._calls: list[tuple[int, Branch, str]] = []
         self._cuts: set[tuple[Timer, Branch]] = set()
         self._counts = Counter[str]()
@@ -64,7 +62,7 @@ class Timeouts:
     # Seeing cuts
 
     def enter(self) -> None:
-        """Watch the caller's event loop, which the handler may have made itself."""
+        """Watch the caller's event loop and task."""
         check_internals()
         if watch(asyncio.get_running_loop()):
             self._unseen_timer = Timer()
@@ -72,7 +70,7 @@ class Timeouts:
                 self._observe(task, adopt(task))
         self._observe(asyncio.current_task(), here())
 
-    def record_begin(self, name: str, timers: Sequence[Timer] = ()) -> None:
+    def record_begin(self, name: str, timers: Sequence[Timer]) -> None:
         """Record a call, and observe the tasks that lead to it."""
         for timer in timers:
             timer.calls += 1
@@ -114,14 +112,14 @@ class Timeouts:
         if names:
             self._cuts.add((timer, branch))
             self._counts[names[0]] += 1
-            call = self._pause(f"{names[0]}\tcut {self._counts[names[0]]}", timer)
+            call = self._pause(f"{names[0]}{CUT}{self._counts[names[0]]}", timer)
             call.branch = branch
             self._failures.record_cut(call, after=names[-1])
         return bool(names)
 
     def _pause(self, name: str, timer: Timer) -> Call:
-        call = Call("timeout", name, [timer])
-        call.earlier, call.has_waited = self._failures.earlier(name) if self._entries() else None, True
+        call = Call("timeout", name, here(), [timer])
+        call.earlier, call.has_waited = self._failures.earlier(name) if self._journal.loaded else None, True
         if call.earlier is not None and timer.scope is not None:
             timer.scope.may_end = True
         return call
@@ -131,7 +129,7 @@ class Timeouts:
     def pass_by(self, name: str) -> None:
         """Record a stored call that takes no time, in a job without stored timeouts."""
         self.enter()
-        self.record_begin(name)
+        self.record_begin(name, ())
         for scope in scopes_around():
             scope.first = scope.first or name
         self._record_end(name, timers_around())
@@ -140,8 +138,8 @@ class Timeouts:
         """Record the last call in the scopes of timeouts. Return those that an earlier run saw end next, and when."""
         last_timer.set(None)
         over: list[tuple[int, Timer]] = []
-        for depth, timer in enumerate(timers if self._entries() else (), 1):
-            pause = f"{name}\ttimeout {depth}"
+        for depth, timer in enumerate(timers if self._journal.loaded else (), 1):
+            pause = f"{name}{TIMEOUT}{depth}"
             timer.between_calls = partial(self._record_timeout, pause, timer)
             if (earlier := self._failures.earlier(pause)) is not None:
                 over.append((earlier.at, timer))
@@ -185,7 +183,7 @@ class Timeouts:
 
     @lazy_property
     def _unmet_steps(self) -> set[str]:
-        return set(entries.times) if (entries := self._entries()) else set()
+        return set(entries.times) if (entries := self._journal.loaded) else set()
 
     def meet(self, call: Call) -> None:
         """Record that the run has come to a call."""
@@ -193,7 +191,7 @@ class Timeouts:
             return
         self._met.add(call.name)
         self._unmet_steps.discard(call.name)
-        early = {f"{call.name}\ttimeout {n}" for n, timer in enumerate(call.timers, 1) if timer.owner is not None}
+        early = {f"{call.name}{TIMEOUT}{n}" for n, timer in enumerate(call.timers, 1) if timer.owner is not None}
         for name, entry in self.ahead.get(call.name, {}).items():
             if name not in early:
                 self._owed[name] = entry, time.monotonic() + _patience(entry), call.branch
@@ -218,11 +216,8 @@ class Timeouts:
         """Return the error for a run that begins something new, or returns, while it owes a timeout."""
         for entry, _, branch in self._still_owed():
             if not (at_end and branch):  # the handler need not wait for that task
-                return final(
-                    RuntimeError(
-                        f'cannot go on: a timeout has led an earlier run of the job to "{entry.then}", and this run '
-                        "would take another way, because kept steps take no time; put all that takes time inside the "
-                        "timeout into steps, or use asyncio.timeout"
-                    )
-                )
+                why = f'a timeout has led an earlier run of the job to "{entry.then}"'
+                why += ", and this run would take another way, because kept steps take no time"
+                remedy = "put all that takes time inside the timeout into steps, or use asyncio.timeout"
+                return final(RuntimeError(f"cannot go on: {why}; {remedy}"))
         return None

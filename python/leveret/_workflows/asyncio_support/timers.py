@@ -15,10 +15,10 @@ from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from leveret._workflows.asyncio_support.branches import here, make_task, tick, watched
-from leveret._workflows.asyncio_support.call_sites import stack_of
+from leveret._workflows.asyncio_support.branches import here, make_task, watched
 from leveret._workflows.asyncio_support.internals import EXPIRING
-from leveret._workflows.asyncio_support.timeout_scopes import Scope, Scopes, run_scopes
+from leveret._workflows.asyncio_support.timeout_scopes import Scope, Scopes, run_scopes, stack_of
+from leveret._workflows.replay.calls import tick
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

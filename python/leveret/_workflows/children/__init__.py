@@ -60,7 +60,7 @@ class Children(Generic[R]):
             TimedOut: If some children have not finished in time. They go on, and another call waits again. If the
                 handler does not catch it, the job is dead.
         """
-        return self._group.steps.blocking("ends", self._group.ends, timeout)
+        return self._group.steps.blocking("ends", lambda *_: self._group.ends(timeout), "")
 
     def results(self, timeout: float | timedelta | None = MONTH) -> Iterator[R]:
         """Wait as `ends` does, and return the results. If the handler does not catch an error, the job is dead.
@@ -71,7 +71,7 @@ class Children(Generic[R]):
             ResultMismatch: From the iterator, at a result that does not have the return type of its task.
             TimedOut: As in `ends`.
         """
-        return self._group.steps.blocking("results", self._group.results, timeout)
+        return self._group.steps.blocking("results", lambda *_: self._group.results(timeout), "")
 
     def ends_async(self, timeout: float | timedelta | None = MONTH) -> _Later[Ended[R]]:
         """Do what `ends` does, without blocking the event loop. Use it in `async for`, or await it for a list."""

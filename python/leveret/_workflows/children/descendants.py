@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from leveret._base.clock import now
 from leveret._base.job_ids import is_made
 from leveret._jobs.steps_format import SPARED, entries
 from leveret._workflows.children.ends import each_child
@@ -13,9 +14,11 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
     from leveret._structs import Gate
+    from leveret._workflows.run import Run
 
 __all__ = [
     "ancestors",
+    "await_descendants",
     "cancel_unless_spared",
     "cancelled_children",
     "generations",
@@ -26,6 +29,8 @@ __all__ = [
 _CANCELLED = b'"state":"cancelled"'
 _PAGE = 1000
 """Jobs whose gates are read in one request."""
+_POLL_INTERVAL = 3_600_000
+"""Milliseconds after which a job looks for its descendants again, even if no gate lets it out."""
 
 
 def unfinished_groups(client: Client, jobs: Mapping[str, int]) -> Iterator[tuple[str, Gate]]:
@@ -52,6 +57,12 @@ def unfinished_groups(client: Client, jobs: Mapping[str, int]) -> Iterator[tuple
                 yield top, group
             elif group.failed:
                 parents += [(child, time, top) for child, time in _cancelled_with(client, group)]
+
+
+def await_descendants(run: Run, jobs: Mapping[str, int]) -> None:
+    """Raise `Waiting` while jobs below cancelled ones go on, because the handler may undo their work."""
+    for _, group in unfinished_groups(run.client, jobs):
+        raise run.waiting("for its cancelled children", now() + _POLL_INTERVAL, group.name, group.most)
 
 
 def ancestors(client: Client, jobs: Sequence[str]) -> dict[str, set[str]]:

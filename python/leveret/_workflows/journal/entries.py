@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import weakref
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from leveret._base.blocking import new_lock
-from leveret._jobs.steps_format import FAILED, RESULT, STEP, UNTIL, entries, keys_beside
+from leveret._jobs.steps_format import CUT, FAILED, RESULT, STEP, UNTIL, entries, keys_beside
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterable
@@ -20,7 +20,9 @@ if TYPE_CHECKING:
     from leveret._jobs.connection import Connection
     from leveret._jobs.result_chunks import Row
 
-__all__ = ["BYTES", "Entries"]
+__all__ = ["BYTES", "Entries", "lazy_property"]
+
+T = TypeVar("T")
 
 BYTES = "bytes"
 """In `Entries.totals`: the size of the values, without the copies of children's results."""
@@ -74,14 +76,15 @@ class Entries:
         """By the name of each step in `values`: when it was stored, in milliseconds since 1970."""
         self._reading = new_lock()
         self._gate = gate
-        self._newest = 0, ""
+        self.newest = 0, ""
+        """When the newest entry was stored, and its key."""
         self._asked: set[str] = set()
         self._has_all = False
         self._requests = 0
         job = weakref.ref(connection), connection.generation, gate
         earlier = _memory.take(job)
         # After a cut, `Timeouts` needs the names of all steps.
-        if earlier is None or not self._go_on_from(earlier, client) or any("\tcut " in each for each in self.failed):
+        if earlier is None or not self._go_on_from(earlier, client) or any(CUT in each for each in self.failed):
             self._read_all(client)
         if len(self.values) >= _REQUEST:
             _memory.put(job, self, self._totals[BYTES] + self._totals[RESULT] + _OVERHEAD * len(self.values))
@@ -94,19 +97,14 @@ class Entries:
         """
         return self._totals.copy()
 
-    @property
-    def changed(self) -> int:
-        """When the newest of these entries was stored, in milliseconds since 1970. 0 if there is none."""
-        return self._newest[0]
-
     def knows(self, key: str) -> bool:
         """Return whether `get` has the answer without the store."""
         return self._has_all or key in self.values or key in self._asked or key.startswith(FAILED)
 
     def get(self, client: Client, key: str) -> bytes | None:
         """Return the value of an entry."""
-        if not self.knows(key):
-            with self._reading:
+        with self._reading:
+            if not self.knows(key):
                 self._ask(client, key)
         return self.values.get(key)
 
@@ -117,23 +115,22 @@ class Entries:
                 self._read_all(client)
 
     def _ask(self, client: Client, key: str) -> None:
-        if not self.knows(key):
-            self._requests += 1
-            if self._requests > 4 + len(self.values) // _REQUEST:
-                self._read_all(client)
-            else:
-                self._read(client, keys_beside(key))
-                if key not in self.values:  # the run has probably come to where the job stands
-                    self._has_all = [gate.entries for gate in client.read_gates([self._gate])] == [len(self.values)]
+        self._requests += 1
+        if self._requests > 4 + len(self.values) // _REQUEST:
+            self._read_all(client)
+        else:
+            self._read(client, keys_beside(key))
+            if key not in self.values:  # the run has probably come to where the job stands
+                self._has_all = [gate.entries for gate in client.read_gates([self._gate])] == [len(self.values)]
 
     def _go_on_from(self, earlier: Entries, client: Client) -> bool:
         """Take over the entries of an earlier run. Returns False if the store has lost some, as after a failover."""
-        time, key = earlier._newest
+        time, key = earlier.newest
         page, _ = client.read_entries(self._gate, [key])
         if [(value, at) for _, value, _, at in page] != [(earlier.values[key], time)]:
             return False
         # Copies, because the earlier run may still be going on.
-        self.values, self._totals, self._newest = earlier.values.copy(), earlier._totals.copy(), (time, key)
+        self.values, self._totals, self.newest = earlier.values.copy(), earlier._totals.copy(), (time, key)
         self.calls, self.times = earlier.calls, earlier.times.copy()
         first, limit, more = FAILED, len(earlier.failed) + 1, True
         while more:
@@ -165,6 +162,23 @@ class Entries:
             if prefix == STEP:
                 self.times[key.removeprefix(STEP)] = time
             self.values[key] = value
-            self._newest = max(self._newest, (time, key))
+            self.newest = max(self.newest, (time, key))
             if prefix == FAILED and value != b"{}":
                 self.failed.add(key.removeprefix(FAILED))
+
+
+class lazy_property(Generic[T]):  # noqa: N801 - a decorator
+    """A `cached_property` for what a run derives from its entries. That of Python 3.11 has one lock for all jobs."""
+
+    def __init__(self, compute: Callable[[Any], T]) -> None:
+        self._compute = compute
+
+    def __get__(self, instance: object, owner: type | None = None) -> T:
+        """Compute the value, which then hides this descriptor."""
+        if instance is None:
+            return cast("T", self)
+        values, name = vars(instance), self._compute.__name__
+        with values.setdefault(f"{name} lock", new_lock()):
+            if name not in values:
+                values[name] = self._compute(instance)
+        return cast("T", values[name])

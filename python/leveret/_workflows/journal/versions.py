@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING
 
 from leveret._base.clock import now
 from leveret._base.errors import Reject, RetryAfter
-from leveret._jobs.steps_format import RETURNED, VERSION, VERSIONS, Step, entries
-from leveret._workflows.mistakes import Mistake
+from leveret._jobs.steps_format import RETURNED, VERSION, VERSIONS, entries, read_step
+from leveret._workflows.run import Mistake, Run
 
 if TYPE_CHECKING:
-    from leveret._core import Client
     from leveret._workflows.journal.entries import Entries
 
 __all__ = ["Version"]
@@ -27,30 +26,15 @@ _announced: dict[tuple[str, str], int] = {}
 """By broker and key: when this process last wrote an entry of `VERSIONS`. Writing it again keeps the gate."""
 
 
-class _Steps(Protocol):
-    """What is needed of `Steps`."""
-
-    id: str
-    gate: str
-    since: int
-    job: Any
-    mistakes: set[Mistake]
-
-    @property
-    def client(self) -> Client: ...
-    def put(self, key: str, value: Step) -> Step: ...
-
-
 class Version:
     """The version of a job in one run."""
 
-    def __init__(self, steps: _Steps, declared: int) -> None:
-        """Begin with the version of this worker's task."""
-        self.number = declared
-        """That of the job, after `accept`."""
+    def __init__(self, run: Run) -> None:
+        self.number: int = run.spec.policy.version
+        """That of this worker's task, and after `accept` that of the job."""
         self.refusal: Reject | RetryAfter | None = None
         """Set if this run must not go on. It decides the outcome, whatever the handler makes of it."""
-        self._steps = steps
+        self._run = run
         self._must_store = False
 
     def accept(self, found: Entries) -> Entries:
@@ -65,9 +49,9 @@ class Version:
     def store(self) -> None:
         """Store the version before the job's first entry. Until then, each run may have another one."""
         if self._must_store:
-            steps = self._steps
+            run = self._run
             self._announce()
-            earlier = steps.client.keep_entry(steps.gate, steps.id, VERSION, b"%d" % self.number)
+            earlier = run.client.keep_entry(run.gate, run.id, VERSION, b"%d" % self.number)
             if earlier is not None and int(earlier) != self.number:  # the job runs twice, and the other run was first
                 self.refusal = RetryAfter(0, charged=False)
                 raise self.refusal
@@ -75,23 +59,24 @@ class Version:
 
     def _announce(self) -> None:
         """Record that the task has jobs of this version, so that `leveret check` asks only such tasks' jobs."""
-        client, key = self._steps.client, f"{self.number} {self._steps.job.task}"
+        client, key = self._run.client, f"{self.number} {self._run.job.task}"
         if now() - _announced.get((client.where(), key), 0) > _HOUR:
             client.keep_entry(VERSIONS, VERSIONS, key, b"{}")
             _announced[client.where(), key] = now()
 
     def _too_new(self, stored: int) -> Reject | RetryAfter:
-        steps = self._steps
-        steps.mistakes.add(Mistake.newer_version)
+        run = self._run
+        run.mistakes.add(Mistake.newer_version)
         # A replay, or a newer worker that has run the job, changes the key. So the patience begins again.
-        others = sum(not key.startswith(RETURNED) for key, _, _, _ in entries(steps.client, steps.gate))
-        told = sum(gate.entries for gate in steps.client.read_gates([f"told {steps.id}"]))
-        key = f"{RETURNED}{steps.since} {steps.job.retry_count} {others + told}"
-        left = steps.put(key, Step(until=now() + _PATIENCE)).until - now()
+        others = sum(not key.startswith(RETURNED) for key, _, _, _ in entries(run.client, run.gate))
+        told = sum(gate.entries for gate in run.client.read_gates([f"told {run.id}"]))
+        key = f"{RETURNED}{run.since} {run.job.retry_count} {others + told}"
+        until = b'{"until":%d}' % (now() + _PATIENCE)
+        left = read_step(run.client.keep_entry(run.gate, run.id, key, until) or until).until - now()
         if left > 0:
             return RetryAfter(min(max((_PATIENCE - left) / 1000 * _SHARE, _SHORTEST), _LONGEST), charged=False)
         return Reject(
-            f'cannot go on with this job of "{steps.job.task}": it has begun with version {stored}, this worker has '
+            f'cannot go on with this job of "{run.job.task}": it has begun with version {stored}, this worker has '
             f"version {self.number}, and no newer worker took it for {_PATIENCE // 60_000} minutes; deploy version "
             f"{stored} or later, and replay the job"
         )

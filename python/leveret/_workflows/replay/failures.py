@@ -4,61 +4,33 @@ A call *depends on* each earlier failure of its run, except those next to which 
 their task has caught them and returned. Before it begins, these failures are stored. One kind is taken back: that with
 which the run then ends, if only plain steps have depended on it. A failure on which nothing depends is never stored, so
 the next run tries again.
-
-Three kinds of failure have no name of their own. They get that of a step, with a tab and `wait N` for the N-th wait for
-its children, `timeout N` if the N-th timeout around it has ended after it and before the next call, or `cut N` for the
-N-th cut of a timeout scope that begins with it: see leveret._workflows.asyncio_support.timeouts.
 """
 
 from __future__ import annotations
 
 import asyncio
-import sys
 import time
 from collections import Counter
 from enum import IntEnum
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from leveret._base.blocking import new_lock
 from leveret._base.errors import BrokerUnavailable, JobFailed, SoftTimeLimit, TimedOut
-from leveret._jobs.steps_format import FAILED, STEP
-from leveret._workflows.asyncio_support.branches import here, is_older_sibling, is_within, tick
+from leveret._jobs.steps_format import FAILED
+from leveret._workflows.journal.entries import lazy_property
 from leveret._workflows.journal.step_errors import StoredError, lost_class, read_entry, with_error
-from leveret._workflows.lazy import lazy_property
-from leveret._workflows.mistakes import Mistake
+from leveret._workflows.replay.calls import is_older_sibling, is_within, tick
+from leveret._workflows.run import Mistake, Run
 from leveret._workflows.waiting import final, leaves
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from leveret._workflows.journal.journal import Journal
+    from leveret._workflows.replay.calls import Call
+    from leveret._workflows.replay.catching import Catch
 
-    from leveret._workflows.asyncio_support.timers import Timer
-    from leveret._workflows.journal.entries import Entries
-    from leveret._workflows.journal.quota import Quota
-
-__all__ = ["Call", "Failures"]
-
-
-class _Catch(Protocol):
-    """What is needed of `Catch`."""
-
-    def follows(self, call: Call) -> bool: ...
-
-
-class _Steps(Protocol):
-    """What is needed of `Steps`."""
-
-    job: Any
-    mistakes: set[Mistake]
-    quota: Quota
-
-    @property
-    def catch(self) -> _Catch: ...
-    @property
-    def entries(self) -> Entries: ...
-    def read(self, key: str) -> bytes | None: ...
-    def write(self, key: str, value: bytes, *, failed: bool = ...) -> bytes | None: ...
+__all__ = ["Failures"]
 
 
 class _Hold(IntEnum):
@@ -70,31 +42,8 @@ class _Hold(IntEnum):
     """An undo, a start or a wait."""
 
 
-class Call:
-    """A call of the handler, such as `job.step`."""
-
-    earlier: StoredError | None = None
-    """Set if it repeats a failure of an earlier run."""
-    has_waited = False
-    """Whether it has found that the job has to wait."""
-    is_dropped = False
-    """Whether it leaves no trace: it has raised `RetryAfter`, or must not follow an undo."""
-
-    def __init__(self, method: str, name: str, timers: Sequence[Timer] = ()) -> None:
-        """Create it. `timers` are those of the timeouts around it."""
-        self.method = method
-        self.name = name
-        self.timers = timers
-        self.key = STEP + name.partition("\t")[0]
-        self.is_undo = method == "undo"
-        self.branch = here()
-        self.handled = sys.exception()
-        self.began = tick()
-        self.hold = _Hold.STEPS if method == "step" else _Hold.MORE
-
-    def has_found(self, error: BaseException) -> bool:
-        """Return whether an exception is what a wait has found in the store, where later runs find it too."""
-        return self.method in {"call", "receive", "results"} and isinstance(error, JobFailed | TimedOut)
+def _hold_of(call: Call) -> _Hold:
+    return _Hold.STEPS if call.method == "step" else _Hold.MORE
 
 
 class _Failure:
@@ -160,10 +109,12 @@ class _Cut(_Failure):
 class Failures:
     """The failures of one run. Thread-safe. Only `store_due`, `store` and `judge` block."""
 
-    def __init__(self, steps: _Steps) -> None:
+    def __init__(self, run: Run, journal: Journal, catch: Catch) -> None:
         self.undone_at = 0
         """The tick of the last undo, or of the last failure that an earlier run has answered with one."""
-        self._steps = steps
+        self._run = run
+        self._journal = journal
+        self._catch = catch
         self._began = time.monotonic()
         self._lock = new_lock()
         self._writing = new_lock()
@@ -185,7 +136,7 @@ class Failures:
 
     @lazy_property
     def _earlier(self) -> set[str]:
-        return set(self._steps.entries.failed)
+        return set(self._journal.entries.failed)
 
     @lazy_property
     def unmet(self) -> set[str]:
@@ -228,28 +179,28 @@ class Failures:
         if self.are_settled:
             return None
         with self._lock:
-            found = [each for held in self._held[: call.hold] for each in held]
+            found = [each for held in self._held[: _hold_of(call)] for each in held]
         seen = {id(each) for each in leaves(handled)}
-        due = {each for each in found if id(each.error) in seen or not is_older_sibling(each.call.branch, each.tick)}
+        due = {each for each in found if not is_older_sibling(call.branch, each.call.branch, each.tick)}
+        due.update(each for each in found if id(each.error) in seen)
         # A sibling hears of a failure by being cancelled.
         heard = max((each.tick for each in due if each.is_cancelled and each.timer is None), default=0)
         if isinstance(handled, asyncio.CancelledError) and all(each.error is not handled for each in due):
             heard = tick()
         due.update(each for each in found if each.tick < heard)
-        may_undo = call.method in {"undo", "call", "start"} and not self._steps.catch.follows(call)
+        may_undo = call.method in {"undo", "call", "start"} and not self._catch.follows(call)
         for each in due:
             if isinstance(each, _Cut) and each.raised is None and not isinstance(handled, asyncio.CancelledError):
                 each.raised = list(leaves(handled))
             is_of_several = each.facts.is_found or (each.is_cancelled and each.timer is None)
             if may_undo and is_of_several and not is_within(call.branch, each.call.branch):
-                self._steps.mistakes.add(Mistake.undo_among_branches)
+                self._run.mistakes.add(Mistake.undo_among_branches)
         due.update(each for each in found if each.is_caught)
         return sorted(due, key=lambda each: each.tick) if due or self._tried_again else None
 
-    def store_due(self, call: Call, due: list[_Failure] | None) -> None:
+    def store_due(self, call: Call, due: list[_Failure]) -> None:
         """Store the failures on which a call depends."""
-        if due is None:
-            return
+        hold = _hold_of(call)
         with self._writing:
             for name in self._tried_again.copy():
                 self.store(name, StoredError())
@@ -260,32 +211,32 @@ class Failures:
                     self._check_timeout(failure)
                 self._check_class(failure, call)
             for failure in due:
-                if failure.call.method == "timeout" and not failure.stored and self._steps.read(call.key) is not None:
+                if failure.call.method == "timeout" and not failure.stored and self._journal.read(call.key) is not None:
                     continue  # only a new call shows whether the run may go on from it: see `Divergence`
                 with self._lock:
-                    if self._by_name.get(failure.call.name) is not failure or failure.hold >= call.hold:
+                    if self._by_name.get(failure.call.name) is not failure or failure.hold >= hold:
                         continue
                     failure.may_be_stored = True
-                if failure.stored < call.hold:
+                if failure.stored < hold:
                     self._store(failure, call)
                 with self._lock:
                     self._held[failure.hold].discard(failure)
-                    failure.hold = call.hold
-                    if call.hold is _Hold.STEPS and self._by_name.get(failure.call.name) is failure:
-                        self._held[call.hold].add(failure)
+                    failure.hold = hold
+                    if hold is _Hold.STEPS and self._by_name.get(failure.call.name) is failure:
+                        self._held[hold].add(failure)
 
     def _check_timeout(self, failure: _Failure) -> None:
         """Raise an outage if a timeout has ended a call that was only waiting for what the store has of it."""
         call = failure.call
         if failure.stored or call.has_waited:
             return
-        if call.name in self._earlier or self._steps.read(call.key) is not None:
+        if call.name in self._earlier or self._journal.read(call.key) is not None:
             raise BrokerUnavailable(f'cannot read what is kept of "{call.name}": a timeout of the handler came first')
 
     def _check_class(self, failure: _Failure, call: Call) -> None:
         """Raise if a base of the stored class has led the handler to a call that the class itself did not."""
         is_other = failure.lost_class and not failure.hold and failure.facts.then not in {"", call.name}
-        if is_other and self._steps.read(call.key) is None:
+        if is_other and self._journal.read(call.key) is None:
             raise final(
                 RuntimeError(
                     f'cannot go on to "{call.name}": "{failure.call.name}" has raised {failure.lost_class} in an '
@@ -295,7 +246,7 @@ class Failures:
             )
 
     def _store(self, failure: _Failure, then: Call) -> None:
-        steps, name, hold = self._steps, failure.call.name, then.hold
+        name, hold = failure.call.name, _hold_of(then)
         failure.facts.then = failure.facts.then or then.name
         if (entry := self.earlier(name)) is None:
             entry = with_error(failure.facts, _cancelled_before(name) if failure.is_cancelled else failure.error)
@@ -304,16 +255,16 @@ class Failures:
         entry.is_final = hold is _Hold.MORE
         self.store(name, entry)
         if failure.stored is _Hold.NOTHING:
-            steps.quota.count_failure()
+            self._journal.add_steps(1)
         failure.stored = hold
 
     def store(self, name: str, entry: StoredError) -> None:
         """Store a failure. An empty one takes it back. The store lets nothing replace a final one."""
-        self._steps.write(FAILED + name, msgspec.json.encode(entry), failed=not entry.is_final)
+        self._journal.write(FAILED + name, msgspec.json.encode(entry), failed=not entry.is_final)
 
     def earlier(self, name: str) -> StoredError | None:
         """Return the failure that an earlier run has stored under a name. Blocks unless the entries have been read."""
-        return read_entry(self._steps.read(FAILED + name) or b"") if name in self._earlier else None
+        return read_entry(self._journal.read(FAILED + name) or b"") if name in self._earlier else None
 
     # After a call
 
@@ -325,7 +276,7 @@ class Failures:
         """Record the failure of a call."""
         if call.has_found(error) and not call.branch:  # in a branch, its place in the order counts
             return
-        self._add(_Failure(call, error, time.monotonic() - self._began, was_last=self._steps.job.last_attempt))
+        self._add(_Failure(call, error, time.monotonic() - self._began, was_last=self._run.job.last_attempt))
 
     def record_cut(self, call: Call, *, after: str) -> None:
         """Record a cut, with the name of the last call before it."""
@@ -377,7 +328,7 @@ class Failures:
         for each in failures:
             is_with_them = each.is_cancelled and (each.timer in timers if each.timer else each.tick > first)
             if each.may_be_stored and each.stored < _Hold.MORE and (is_with_them or each in raised):
-                self._steps.mistakes.add(Mistake.retried_after_steps)
+                self._run.mistakes.add(Mistake.retried_after_steps)
                 with self._writing:
                     self.store(each.call.name, StoredError())
         return ""

@@ -9,19 +9,17 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING
 
-from leveret._workflows.asyncio_support.branches import is_within
+from leveret._jobs.steps_format import CAUSE
+from leveret._workflows.journal.entries import lazy_property
 from leveret._workflows.journal.step_errors import StoredError, lost_class, read_error, with_error
-from leveret._workflows.lazy import lazy_property
+from leveret._workflows.replay.calls import is_within
 from leveret._workflows.waiting import final
 
 if TYPE_CHECKING:
-    from leveret._workflows.asyncio_support.branches import Branch
-    from leveret._workflows.replay.failures import Call, Failures
+    from leveret._workflows.replay.calls import Branch, Call
+    from leveret._workflows.replay.failures import Failures
 
 __all__ = ["Undos"]
-
-_SUFFIX = "\tcause"
-"""Follows the name of the undo in the key of the exception."""
 
 
 class Undos:
@@ -39,13 +37,13 @@ class Undos:
         """The stored exceptions that are not owed yet, by the call before them. No name is the handler's start."""
         found: dict[str, list[StoredError]] = {}
         for name in self._failures.unmet.copy():
-            if name.endswith(_SUFFIX) and (entry := self._failures.earlier(name)) is not None:
+            if name.endswith(CAUSE) and (entry := self._failures.earlier(name)) is not None:
                 found.setdefault(entry.after, []).append(entry)
                 self._failures.unmet.discard(name)
         return found
 
-    def meet(self, call: Call, *, is_new: bool) -> tuple[str, StoredError] | None:
-        """Raise if a new call would skip an undo. Return the failure to store before the call, with its name."""
+    def meet(self, call: Call, *, is_new: bool) -> StoredError | None:
+        """Record that the run has come to a call. Return the exception that it must raise, or it would skip an undo."""
         thread, handled = threading.get_ident(), call.handled
         self._owed.update({each.then: (thread, (), each) for each in self.ahead.pop("", ())})
         self._owed.pop(call.name, None)
@@ -56,17 +54,20 @@ class Undos:
                 del self._owed[undo]  # it was raised again by itself, and a deployment may have changed what follows
             elif is_new:
                 call.is_dropped = True
-                raise self._error(entry)
+                return entry
         self._owed.update({each.then: (thread, call.branch, each) for each in self.ahead.pop(call.name, ())})
+        self._calls.setdefault((thread, call.branch), []).append(call)
+        return None
 
-        calls = self._calls.setdefault((thread, call.branch), [])
-        calls.append(call)
-        if not (call.is_undo and is_new and handled is not None and self._failures.is_from_outside(handled)):
+    def cause_of(self, call: Call) -> tuple[str, StoredError] | None:
+        """Return the exception to store before a new call that the run has met, with its name."""
+        calls, handled = self._calls[threading.get_ident(), call.branch], call.handled
+        if not (call.is_undo and handled is not None and self._failures.is_from_outside(handled)):
             return None
         before = next((each.name for each in reversed(calls) if not (each.handled is handled or each.is_dropped)), "")
         if call.branch and not before:  # nothing tells this task from its siblings
             return None
-        return call.name + _SUFFIX, with_error(StoredError(is_final=True, then=call.name, after=before), handled)
+        return call.name + CAUSE, with_error(StoredError(is_final=True, then=call.name, after=before), handled)
 
     def close(self) -> None:
         """Drop the exceptions."""
@@ -79,14 +80,14 @@ class Undos:
 
     def skipped(self) -> BaseException | None:
         """Return the error of a handler that returns while it owes an undo."""
-        for _, its_branch, entry in self._owed.values():
-            if its_branch:  # it may have been cancelled on its way
-                continue
-            why = f'it has skipped the undo "{entry.then}", which an earlier run has begun after an exception'
-            return final(RuntimeError(f"the handler must not succeed: {why}; put the code that raised it into a step"))
-        return None
+        entry = next((entry for _, branch, entry in self._owed.values() if not branch), None)
+        if entry is None:  # a branch may have been cancelled on its way
+            return None
+        why = f'it has skipped the undo "{entry.then}", which an earlier run has begun after an exception'
+        return final(RuntimeError(f"the handler must not succeed: {why}; put the code that raised it into a step"))
 
-    def _error(self, entry: StoredError) -> BaseException:
+    def error(self, entry: StoredError) -> BaseException:
+        """Return the exception for what `meet` has returned."""
         error = final(read_error(entry, entry.then))
         why = f'An earlier run has raised this outside a step, and has begun the undo "{entry.then}".'
         error.add_note(entry.origin() + why)

@@ -1,0 +1,125 @@
+"""Reads and writes the entries of a job. leveret._jobs.steps_format lists their keys.
+
+The first value that is stored under a key stays, so two runs of a job at the same time go on with the same value.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from leveret._base.blocking import new_lock
+from leveret._base.errors import ResultMismatch, Unsupported
+from leveret._jobs.steps_format import STEP, UNTIL, read_step
+from leveret._workflows.journal.entries import BYTES, Entries
+from leveret._workflows.journal.versions import Version
+from leveret._workflows.waiting import final
+
+if TYPE_CHECKING:
+    from leveret._jobs.step_values import Codec
+    from leveret._jobs.steps_format import Kind, Step
+    from leveret._workflows.run import Run
+
+__all__ = ["Journal"]
+
+_MOST_STEPS = 10_000
+"""Of a job. It may also have that many deadlines of waits."""
+_MOST_BYTES = 256 << 20
+
+
+class Journal:
+    """That of a job, for one run. Thread-safe. Its methods may wait for the store."""
+
+    def __init__(self, run: Run) -> None:
+        self.version = Version(run)
+        self.loaded: Entries | None = None
+        """`entries`, if they have been read."""
+        self.copies: dict[str, bytes] = {}
+        """The newest `result` entry, until it is stored."""
+        self._run = run
+        self._reading = new_lock()
+        self._counting = new_lock()
+        self._added = {STEP: 0, UNTIL: 0, BYTES: 0}
+        """What this run has added to `Entries.totals`."""
+
+    @property
+    def entries(self) -> Entries:
+        """What earlier runs have stored. The first use reads it, and raises Unsupported, or as `Version.accept`."""
+        if self.loaded is None:
+            with self._reading:
+                run = self._run
+                try:
+                    self.loaded = self.loaded or self.version.accept(Entries(run.connection, run.client, run.gate))
+                except Unsupported as error:
+                    raise final(error) from None
+        return self.loaded
+
+    def knows(self, key: str) -> bool:
+        """Return whether `read` returns without asking the store."""
+        return self.loaded is not None and self.loaded.knows(key)
+
+    def read(self, key: str) -> bytes | None:
+        """Return the value of an entry."""
+        entries = self.entries
+        return entries.values.get(key) if entries.knows(key) else entries.get(self._run.client, key)
+
+    def find(self, key: str) -> Step | None:
+        """Return an entry."""
+        value = self.read(key)
+        return None if value is None else read_step(value)
+
+    def write(self, key: str, value: bytes, *, failed: bool = False) -> bytes | None:
+        """Store an entry, and return the value that was there first. Only a `failed` one is replaced."""
+        self.version.store()
+        return self._run.client.keep_entry(self._run.gate, self._run.id, key, value, failed)
+
+    def put(self, key: str, value: Step) -> Step:
+        """Store an entry, and return the one that was stored first."""
+        data = msgspec.json.encode(value)
+        return read_step(self.write(key, data) or data)
+
+    def put_step(self, kind: Kind, name: str, members: bytes) -> Step | None:
+        """Store a JSON object as a step. Return the step of another run if that was first."""
+        data = b'{"kind":"%s",%s' % (kind.encode(), members[1:])
+        self.add_bytes(kind, name, len(data))
+        earlier = self.write(STEP + name, data)
+        self._run.advance()
+        return None if earlier is None else self.of_kind(read_step(earlier), kind, name)
+
+    def of_kind(self, stored: Step, kind: Kind, name: str) -> Step:
+        """Return a step. Raises if another method has stored it."""
+        if stored.kind != kind:
+            why = f"an earlier run has used that name for job.{stored.kind}; choose another"
+            raise self._run.refusal(kind, name, why)
+        return stored
+
+    def value(self, kind: Kind, name: str, stored: Step, codec: Codec) -> Any:
+        """Return the result of a step. Raises ResultMismatch if it does not have the codec's type."""
+        try:
+            return codec.read(stored)
+        except TypeError as error:
+            raise self._run.refusal(kind, name, f"what is kept has another type: {error}", ResultMismatch) from None
+
+    # The quota
+
+    def reserve(self, prefix: str, kind: Kind, name: str) -> None:
+        """Count a new step or deadline. Raises if the job has too many."""
+        with self._counting:
+            if self.entries.totals[prefix] + self._added[prefix] >= _MOST_STEPS:
+                what = "steps" if prefix == STEP else "waits"
+                raise self._run.refusal(kind, name, f"a job has at most {_MOST_STEPS:,} {what}; go on in a new job")
+            self._added[prefix] += 1
+
+    def add_bytes(self, kind: Kind, name: str, size: int) -> None:
+        """Count the size of a new step. Raises if the steps are too large together."""
+        with self._counting:
+            if self.entries.totals[BYTES] + self._added[BYTES] + max(size, 1) > _MOST_BYTES:
+                limit = f"the steps of a job have at most {_MOST_BYTES >> 20} MiB together"
+                raise self._run.refusal(kind, name, f"{limit}; store large values elsewhere, or go on in a new job")
+            self._added[BYTES] += size
+
+    def add_steps(self, count: int) -> None:
+        """Count a stored failure as a step, or with -1 give back what a step that has failed has reserved."""
+        with self._counting:
+            self._added[STEP] += count
