@@ -76,6 +76,21 @@ cli
 __main__ django
 celery
 """
+# The same for the parts of python/leveret/_workflows.
+WORKFLOW_LAYERS = """
+__init__ waiting
+run
+journal
+replay
+asyncio_support
+steps
+waits
+children
+step_functions
+"""
+# All that other modules import of asyncio_support: steps use its interface, and a worker installs its hooks.
+ASYNCIO_SUPPORT = "leveret._workflows.asyncio_support"
+ASYNCIO_USERS = {"leveret._workflows.steps": "interface", "leveret._handlers.coroutines": "timers"}
 
 # The headers of C++17's standard library, and the C ones that the C ABI needs.
 STANDARD = frozenset(
@@ -219,20 +234,25 @@ def imports(name: str, modules: Container[str]) -> Iterator[tuple[int, str]]:
                 yield node.lineno, inner if inner in modules else str(node.module)
 
 
-def layers(files: list[str]) -> Iterator[Breach]:
-    """Check that the Python package imports only in the order of LAYERS, and has no circle of imports."""
-    rows = {part: row for row, line in enumerate(LAYERS.splitlines()) for part in line.split()}
-    modules = {
+def python_modules(files: list[str], folder: str) -> dict[str, str]:
+    """Return the files in a folder of the Python package, by the names of their modules."""
+    return {
         ".".join(Path(name).with_suffix("").parts[1:]).removesuffix(".__init__"): name
         for name in files
-        if name.startswith("python/leveret/") and name.endswith((".py", ".pyi"))
+        if name.startswith(folder) and name.endswith((".py", ".pyi"))
     }
-    parts = {module: Path(Path(name).parts[2]).stem for module, name in modules.items()}
+
+
+def layers_of(files: list[str], folder: str, order: str) -> Iterator[Breach]:
+    """Check that the parts of a folder import each other only in an order, and that none has a circle of imports."""
+    rows = {part: row for row, line in enumerate(order.splitlines()) for part in line.split()}
+    modules = python_modules(files, folder)
+    parts = {module: Path(Path(name).relative_to(folder).parts[0]).stem for module, name in modules.items()}
     inner: dict[str, set[str]] = defaultdict(set)
     for module, name in modules.items():
         part = parts[module]
         if part not in rows:
-            yield Breach(name, 1, "layers", f"{part} is missing in LAYERS of scripts/check_rules.py")
+            yield Breach(name, 1, "layers", f"{part} is missing in the layers of {folder} in scripts/check_rules.py")
             continue
         for number, other in imports(name, modules):
             if parts[other] == part:
@@ -244,6 +264,18 @@ def layers(files: list[str]) -> Iterator[Breach]:
     except CycleError as error:
         circle: list[str] = error.args[1]
         yield Breach(modules[circle[0]], 1, "layers", f"a circle of imports: {', '.join(reversed(circle))}")
+
+
+def layers(files: list[str]) -> Iterator[Breach]:
+    """Check LAYERS, WORKFLOW_LAYERS and ASYNCIO_USERS."""
+    yield from layers_of(files, "python/leveret/", LAYERS)
+    yield from layers_of(files, "python/leveret/_workflows/", WORKFLOW_LAYERS)
+    modules = python_modules(files, "python/leveret/")
+    hidden = {module for module in modules if module.startswith(ASYNCIO_SUPPORT)}
+    for module in modules.keys() - hidden:
+        for number, other in imports(modules[module], hidden):
+            if other != f"{ASYNCIO_SUPPORT}.{ASYNCIO_USERS.get(module)}":
+                yield Breach(modules[module], number, "layers", f"{other} is behind an interface: use Steps.loop")
 
 
 def core_without_python(sources: list[str]) -> Iterator[Breach]:

@@ -146,6 +146,18 @@ PLANTS = {
         "import leveret._jobs.one\n",
         ("layers", "a circle of imports: leveret._jobs.one"),
     ),
+    "a part of workflows that imports a higher one": Plant(
+        "rules",
+        "python/leveret/_workflows/journal/planted.py|python/leveret/_workflows/steps.py",
+        "import leveret._workflows.steps\n",
+        ("layers", "journal may not import leveret._workflows.steps"),
+    ),
+    "asyncio past its interface": Plant(
+        "rules",
+        "python/leveret/_workflows/steps.py|python/leveret/_workflows/asyncio_support/timers.py",
+        "import leveret._workflows.asyncio_support.timers\n",
+        ("layers", "asyncio_support.timers is behind an interface"),
+    ),
     "a Python module without a place": Plant(
         "rules", "python/leveret/planted.py", '"""Planted."""\n', ("layers", "planted is missing")
     ),
