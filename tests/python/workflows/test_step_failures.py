@@ -697,3 +697,31 @@ def test_a_job_that_has_gone_on_from_a_wrong_value_ignores_the_correction(app):
         job.tell("sum", 7)
         engine.advance(60)
         assert job.result(0) == -1
+
+
+def test_an_object_in_a_stored_exception_lasts_when_an_outer_step_stores_it_again(app):
+    seen, shop = [], Shop()
+
+    def inner():
+        raise httpx.HTTPStatusError("busy", request=None, response=httpx.Response(503))
+
+    def outer():
+        try:
+            current_job().step("inner", inner)
+        except httpx.HTTPStatusError:
+            current_job().undo("undo", int)
+            shop.flaky("outer", leveret.RetryAfter(1))
+            raise
+
+    @app.task
+    def flow():
+        try:
+            current_job().step("outer", outer)
+        except httpx.HTTPStatusError as error:
+            seen.append(error.response.status_code)
+            current_job().sleep("later", 1)
+
+    with Engine(app) as engine:
+        flow.send()
+        engine.advance(100)
+    assert seen == [503, 503]

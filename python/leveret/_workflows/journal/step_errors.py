@@ -21,6 +21,7 @@ import re
 import sys
 import traceback
 from contextlib import suppress
+from copy import deepcopy
 from types import GetSetDescriptorType, MemberDescriptorType
 from typing import TYPE_CHECKING, Any, cast
 
@@ -161,9 +162,11 @@ class _Writer:
         }
 
     def _part(self, value: Any, depth: int, hidden: re.Pattern[str]) -> list[Any]:  # noqa: PLR0911 - one for each form
+        kind: Any = type(cast("object", value))
+        if issubclass(kind, _Lost):  # an inner step's stored exception has left an outer step
+            return cast("list[Any]", vars(value).get("_leveret_part", _LOST))
         if self._fits(value):
             return ["plain", value]
-        kind: Any = type(cast("object", value))
         items: Any = value if issubclass(kind, dict) else {}
         if self._room <= 0 or len(value if kind is list else items) > _MOST_PARTS:
             return _LOST
@@ -260,6 +263,7 @@ class _Remains(_Lost):
 
     def __init__(self, step: str, path: str, part: list[Any]) -> None:
         super().__init__(step, path)
+        self._leveret_part = deepcopy(part)  # reading changes it
         _, names, attributes, items, self._leveret_truth = part
         self._leveret_kind: Any = next(_classes(names, object), cast("Any", object))
         self._leveret_values = {name: _read(each, step, f"{path}.{name}") for name, each in attributes.items()}
