@@ -240,7 +240,8 @@ window consumed_queues::window_of(const consumed_queue& queue) const {
   // If the broker pushes messages, the window is large anyway. Otherwise all of these jobs may be running, and a free
   // thread would find only jobs of other priorities.
   if (!c_.can.pushes_messages && queue.rivals) {
-    messages = std::min(messages + c_.handlers.threads(), c_.settings.most.messages);
+    const std::uint32_t running = std::clamp(size, c_.handlers.handler_threads(), c_.handlers.threads());
+    messages = std::min(messages + running, c_.settings.most.messages);
   }
   return {queue.throttled ? 0 : std::max({messages, queue.collects, queue.swaps}),
           std::max<std::uint64_t>(c_.settings.most.bytes / family, 1), std::max(queue.most, queue.collects)};

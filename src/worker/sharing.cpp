@@ -146,7 +146,9 @@ std::vector<delivery_token> sharing::waiting_in(const consumed_queue& queue) con
 void sharing::return_surplus(consumed_queue& queue) {
   if (c_.can.pushes_messages || queue.held == 0) return;
   // A thread that was free while quick jobs were settled has widened the window, as if they ran without a thread.
-  if (queue.size.size() > c_.handlers.threads() && !queue.rivals) {
+  // And a worker with coroutines begins with room for all of them.
+  const std::uint32_t threads = c_.handlers.handler_threads();
+  if (queue.size.size() > threads) {
     std::uint32_t running = 0;
     bool has_waited = false;
     for (const auto& [token, a] : held_) {
@@ -154,10 +156,10 @@ void sharing::return_surplus(consumed_queue& queue) {
       running += a.running->started() ? 1u : 0u;
       has_waited = has_waited || (!a.running->started() && c_.events.now() - a.since >= c_.settings.long_job);
     }
-    if (has_waited && queue.size.too_many(std::max(running, c_.handlers.threads()))) queues_.resize(queue);
+    if (has_waited && queue.size.too_many(std::max(running, threads))) queues_.resize(queue);
   }
-  const std::uint32_t window = queue.throttled ? std::max(queue.size.size() + c_.handlers.threads(), queue.collects)
-                                               : queues_.window_of(queue).messages;
+  const std::uint32_t window =
+      queue.throttled ? std::max(queue.size.size() + threads, queue.collects) : queues_.window_of(queue).messages;
   if (queue.held <= window) return;
   const std::vector<delivery_token> tokens = waiting_in(queue);
   for (std::size_t i = 0; i + window < tokens.size(); ++i) {
@@ -169,8 +171,8 @@ void sharing::return_surplus(consumed_queue& queue) {
 
 // A thread that becomes free must find a job of each priority here. So later messages come before these leave.
 void sharing::swap_waiting(consumed_queue& queue) {
-  static_cast<void>(queue.size.too_many(c_.handlers.threads()));
-  queue.swaps = queue.held + 2 * c_.handlers.threads();
+  static_cast<void>(queue.size.too_many(c_.handlers.handler_threads()));
+  queue.swaps = queue.held + 2 * c_.handlers.handler_threads();
   queue.offering = true;
   queues_.resize(queue);
   c_.events.after(c_.patience, [this, &queue, tokens = waiting_in(queue)] {

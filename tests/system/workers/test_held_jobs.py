@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import threading
 import time
 from collections import Counter
@@ -12,7 +13,7 @@ import leveret
 import pytest
 from leveret._admin.workers import workers
 from leveret._tasks.publishing import connection_of
-from support.processes import PATIENCE, Broker, until
+from support.processes import PATIENCE, Broker, Worker, until
 
 pytestmark = pytest.mark.long("waits behind long jobs")
 
@@ -99,6 +100,37 @@ def test_slower_jobs_return_also_from_a_window_that_was_not_full(site: Site) -> 
     site.add_worker("other")
     until(lambda: ("other", "long") in site.started or site.names().count("long") == 12, "slower jobs start")
     assert ("other", "long") in site.started
+
+
+WITH_A_COROUTINE = """
+import time, leveret
+app = leveret.App()
+
+@app.task(name="work", queue="jobs")
+def work(name, seconds):
+    time.sleep(seconds)
+
+@app.task(queue="jobs")
+async def fetch(): ...
+"""
+
+
+@pytest.mark.parametrize("priority", ["normal", "high"])
+def test_a_worker_with_room_for_coroutines_returns_slow_plain_jobs(tmp_path, priority: str) -> None:
+    (tmp_path / "tasks.py").write_text(WITH_A_COROUTINE)
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    with contextlib.ExitStack() as running:
+        site = Site(Broker(url, "jobs", tmp_path), running)
+        site.tasks.work.options(priority=priority).send("first", 1)
+        for number in range(60):
+            site.tasks.work.send(number, 1 if number < 20 else 0)
+        site.send_backlog()
+        environment = {**os.environ, "LEVERET_URL": url}
+        with Worker("tasks:app", "--processes", "1", "--threads", "1", cwd=tmp_path, environment=environment):
+            until(lambda: site.prefetched() > 0, "it has taken jobs")
+            site.add_worker("other")
+            until(lambda: any(name in range(20) for name in site.names()) or len(site.started) > 60, "jobs start")
+            assert any(name in range(20) for name in site.names())
 
 
 @pytest.mark.nightly("jobs leave after 10 s")
