@@ -71,6 +71,11 @@ class Connection:
         return self.eager_sends is not None
 
     @property
+    def is_closed(self) -> bool:
+        """Whether the app was closed, and no `with` block has opened it again."""
+        return self._closed
+
+    @property
     def is_redirected(self) -> bool:
         """Whether a test engine gets the jobs."""
         return self._capture

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar, cast, overload
+from weakref import WeakKeyDictionary
 
 from leveret._base.durations import milliseconds
 from leveret._options.idempotency import Once
@@ -338,6 +339,7 @@ def shared_tasks(module: str) -> list[Task[..., Any] | NativeTask[..., Any]]:
 def share(kind: Any, name: str | None, given: Mapping[str, Any], function: Any) -> Any:
     """Make a function a task that an app can include. Raises as `declare`."""
     made = declare(kind, name, given, function, None)
+    spec_of(made).derived = WeakKeyDictionary()
     with _lock:
         tasks = _shared.setdefault(function.__module__, [])
         # A module that is imported again, or reloaded, declares its tasks again.

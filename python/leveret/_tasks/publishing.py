@@ -232,7 +232,7 @@ including: weakref.WeakSet[Connected] = weakref.WeakSet()
 
 def load_all() -> None:
     """Import the modules that this process's apps include, so that a task of `leveret.task` finds its app."""
-    for app in list(including):
+    for app in sorted(including, key=lambda each: connection_of(each).is_closed):  # open ones get the tasks
         app.load()
 
 

@@ -151,12 +151,15 @@ class Registry:
         connection_of(app).tasks_changed()
 
     def _bind(self, app: Connected, module: str) -> None:
-        """Give the app the tasks that a module declared without an app."""
+        """Give the app the tasks that a module declared without an app. An open app takes those of a closed one."""
         tasks = shared_tasks(module)
         for task in tasks:
-            if task.app is app:
+            former = task.app
+            if former is app or (former is not None and connection_of(app).is_closed):
                 continue
             spec_of(task).bind(app)
+            if former is not None:
+                registry_of(former).tasks.pop(task.name, None)
             configure(spec_of(task), self)
             known = self.tasks.get(task.name)
             if known is not None and known not in tasks and spec_of(known).function.__module__ == module:

@@ -156,9 +156,9 @@ class Sender(Generic[P, C]):
         except (TypeError, ValueError) as error:
             raise type(error)(f'cannot send "{spec.name}" with these options: {error}') from None
         sender: Sender[P, C] = Sender(self, spec.function, spec.name, settings)
-        if spec.app is None:
-            spec.derived.append((sender._spec, options))
-        elif spec.route is not None and options.keys() == {"id"}:  # no part of a route has the id
+        if spec.derived is not None:
+            spec.derived[sender._spec] = spec, options
+        if spec.route is not None and options.keys() == {"id"}:  # no part of a route has the id
             sender._spec.sending = spec.sending
             sender._spec.route = spec.route
         return sender

@@ -16,6 +16,7 @@ from leveret._tasks.publishing import connection_of, including, load_all
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
+    from weakref import WeakKeyDictionary
 
     from leveret._core import Envelope, LineWriter
     from leveret._jobs.connection import Connection
@@ -62,6 +63,8 @@ class Spec:
     route: _Route | None = None
     envelope: Envelope | None = None
     """Set with the route if all jobs go alike, so that none has to be `prepared`."""
+    derived: WeakKeyDictionary[Spec, tuple[Spec, Mapping[str, Any]]] | None = None
+    """All that `options` has made of a task whose app may change, each with its origin and its options."""
     _compiled: Compiled | None = None
 
     # These are set for declared tasks only.
@@ -84,11 +87,9 @@ class Spec:
         self.function = function
         self.name = name
         self.settings = settings
-        self.derived: list[tuple[Spec, Mapping[str, Any]]] = []
-        """What `options` made while the task had no app, and with which options."""
         if isinstance(owner, Spec):
             self.native, self.typed, self.middleware = owner.native, owner.typed, owner.middleware
-            self._compiled = owner._compiled  # noqa: SLF001 - a Spec
+            self._compiled, self.derived = owner._compiled, owner.derived  # noqa: SLF001 - a Spec
         elif self.imports_as_workers_do and "leveret._core" in sys.modules:
             self.declared_in_job = current_job(None) is not None
 
@@ -109,11 +110,11 @@ class Spec:
         return [*(() if app is None else connection_of(app).middleware), *self.middleware]
 
     def bind(self, app: Connected) -> None:
-        """Set the app of a task that was declared with `leveret.task`. Raises ValueError if it has another app."""
-        if self.app is not None and self.app is not app:
+        """Set the app of a task that was declared with `leveret.task`. Raises ValueError if an open app has it."""
+        if self.app is not None and self.app is not app and not connection_of(self.app).is_closed:
             raise ValueError(
                 f'cannot include "{self.name}" ({self.place}) in {app!r}: {self.app!r} includes it already; '
-                "a task can have only one app: create one, and import it where you need it"
+                "a task has one app at a time: call close() of that app first, or import it where you need it"
             )
         self._owner = app
 
@@ -148,10 +149,13 @@ class Spec:
         """Take the name and the settings that its app gives a task."""
         self.name, self.settings = name, settings
         self._compiled = self.route = self.envelope = None
-        derived, self.derived = self.derived, []
-        for spec, given in derived:
-            spec.middleware, spec.typed = self.middleware, self.typed
-            spec.settle(name, settings.changed(**given))
+        if self.derived is None or self.has_options:
+            return
+        for reference in self.derived.keyrefs():  # a copy, in which each spec comes after its origin
+            if (spec := reference()) is not None:
+                origin, given = self.derived[spec]
+                spec.middleware, spec.typed = self.middleware, self.typed
+                spec.settle(name, origin.settings.changed(**given))
 
     def outgoing(
         self, args: tuple[Any, ...], kwargs: dict[str, Any], headers: Mapping[str, Any], queue: str
@@ -297,7 +301,7 @@ class Spec:
             )
 
     def find_route(self) -> _Route:
-        """Collect what each `send` needs, at the first one. It never changes, because a task keeps its app."""
+        """Collect what each `send` needs, at the first one. It changes only with the task's app."""
         connection = self._connection()
         compiled = self.compiled()
         s = self.settings
