@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sys
 import threading
-from dataclasses import dataclass
+from dataclasses import dataclass, field, make_dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, cast
 
@@ -20,6 +20,7 @@ from django.utils import timezone
 from leveret._base.job_ids import is_made, split_id, with_slash
 from leveret._jobs.job import place_of
 from leveret._options.options import DefaultSettings, SendOptions, check_names, checked
+from leveret._tasks.declare import TaskSettings
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.registry import registry_of
 from leveret.django._framework import BaseTaskBackend, InvalidTask, Task, TaskResultDoesNotExist, signals, task_backends
@@ -36,12 +37,35 @@ if TYPE_CHECKING:
 
 __all__ = ["LeveretBackend"]
 
-_OPTIONS = DefaultSettings.__optional_keys__ - {"priority", "queue", "typed"}
+_OF_TASKS = TaskSettings.__optional_keys__ - {"priority", "queue", "typed"}
+_OPTIONS = DefaultSettings.__optional_keys__ & _OF_TASKS
 _PATIENCE = 30
 """Seconds for reading a result that is stored."""
 _lock = threading.RLock()
 _tasks: dict[str, Task[..., Any]] = {}
 """Django's tasks by the marks of their names. A name in a message or an id is never imported."""
+
+
+def _new_task(kind: Any, **given: Any) -> Any:
+    """Create a task. For an unknown setting, raise TypeError with what to write instead."""
+    check_names(given, kind.__dataclass_fields__, f"cannot make a task of {given.get('func')!r}: there is no setting")
+    return object.__new__(kind)
+
+
+LeveretTask: Any = make_dataclass(
+    "LeveretTask",
+    [(name, Any, field(default=None, compare=False, repr=False)) for name in sorted(_OF_TASKS)],
+    bases=(Task,),
+    namespace={"__module__": __name__, "__new__": _new_task},
+    frozen=True,
+    kw_only=True,
+)
+"""Django's `Task` with a field for each of Leveret's settings. `@task` passes its further keywords to this class."""
+
+
+def _settings_of(task: Task[..., Any], names: frozenset[str]) -> dict[str, Any]:
+    """Return those of the settings that `@task` has given a task."""
+    return {name: value for name in names if (value := getattr(task, name, None)) is not None}
 
 
 @dataclass
@@ -57,9 +81,11 @@ class _Uncommitted:
 class LeveretBackend(BaseTaskBackend):
     """Enqueues Django's tasks as jobs of the site's app. Its OPTIONS are settings of tasks, such as `max_retries`.
 
-    They override `LEVERET["defaults"]`, and cannot have `queue`, `priority` and `typed`. `using(backend=…)` changes
-    only the settings of a send, so not `backoff`. With `"QUEUES": []`, workers read only the queues that tasks name.
-    For any other queue they list a task `leveret.django.queue.NAME`, which does nothing.
+    They override `LEVERET["defaults"]`, and cannot have `queue`, `priority` and `typed`. The keywords of `@task`
+    override both. `using(backend=…)` changes only the settings of a send, so not `backoff`.
+
+    With `"QUEUES": []`, workers read only the queues that tasks name. For any other queue they list a task
+    `leveret.django.queue.NAME`, which does nothing.
 
     Workers send `task_started` for each attempt, and `task_finished` after the last. They only log a receiver's
     exception. A result's `started_at` is that of the latest attempt, and its `errors` are those of `JobInfo.attempts`.
@@ -69,6 +95,7 @@ class LeveretBackend(BaseTaskBackend):
     may be RUNNING, and a successful one has only its return value. On RabbitMQ, an expired result is READY.
     """
 
+    task_class = LeveretTask
     supports_async_task = True
     supports_defer = True
     supports_priority = True
@@ -109,7 +136,8 @@ class LeveretBackend(BaseTaskBackend):
                 if _tasks[mark].func is task.func:
                     return
                 app.tasks.pop(name, None)  # its module was loaded again
-            app.task(name=name, queue=str(task.queue_name), typed=False, **self._settings)(handler_of(task, type(self)))
+            settings = self._settings | _settings_of(task, _OF_TASKS)
+            app.task(name=name, queue=str(task.queue_name), typed=False, **settings)(handler_of(task, type(self)))
             _tasks[mark] = task
 
     def _complete(self, app: SiteApp) -> None:
@@ -128,8 +156,10 @@ class LeveretBackend(BaseTaskBackend):
         self.validate_task(task)
         app, at = site_app(), task.run_after
         args, kwargs, headers = plain(args), plain(kwargs), header_of(task)
-        options: Any = {name: value for name, value in self._settings.items() if name in SendOptions.__optional_keys__}
-        if task.backend == _tasks[mark_of(task.module_path)].backend:
+        own, declared = _settings_of(task, _OPTIONS), _tasks[mark_of(task.module_path)]
+        settings = self._settings | own
+        options: Any = {name: value for name, value in settings.items() if name in SendOptions.__optional_keys__}
+        if task.backend == declared.backend and own == _settings_of(declared, _OPTIONS):
             del options["max_retries"]  # it is the task's own, which a deployment may change
         sender = app.tasks[task.module_path].options(
             queue=str(task.queue_name),
