@@ -24,6 +24,7 @@ from leveret._admin.wording import counted, first_of, joined
 from leveret._admin.worker_command import worker_command
 from leveret._admin.workers import busy_readers, reported_job, workers
 from leveret._base.clock import now
+from leveret._base.config import if_on_other_file
 from leveret._base.durations import duration
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import is_made, shown_id, with_slash
@@ -439,7 +440,8 @@ def _of_queued(look: _Look) -> str:
             f"{worker_command('--queue', look.name, '--ordered', look.name)}"
         )
     if not look.stats.consumers and not found_soon:
-        return f'No worker takes jobs from its queue "{look.name}"{_others(look.workers)}. {_start(look.job.queue)}'
+        start = _start(look.job.queue) + ("" if look.workers else if_on_other_file(look.client.where()))
+        return f'No worker takes jobs from its queue "{look.name}"{_others(look.workers)}. {start}'
     task = look.job.task
     readers = look.readers
     if readers and not look.client.abilities().shows_waiting_jobs and not any(worker.begins for worker in readers):

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from types import FrameType
 
 __all__ = [
+    "CALL_INSTEAD",
     "in_cell",
     "is_green",
     "new_lock",
@@ -30,6 +31,8 @@ __all__ = [
 
 T = TypeVar("T")
 
+CALL_INSTEAD = "write job.call(task.args(...)) with job = leveret.current_job(), which waits without a thread"
+"""The remedy for a handler that waits for another job."""
 _LOOK_AGAIN = 0.02
 """Seconds between two checks with green threads. Other green threads run in between."""
 _TOLD_EVERY = 60.0
@@ -118,9 +121,10 @@ def tell_of_wait(task: str) -> None:
 
     logging.getLogger("leveret.worker").warning(
         '"%s" waits for a job of "%s" and occupies its thread. If all threads of all workers wait like this, no thread '
-        'is left to run those jobs. Run "%s" with workers of its own, or use "await" in an async def task',
+        'is left to run those jobs. Instead, %s; or run "%s" with workers of its own',
         running.task,
         task,
+        CALL_INSTEAD,
         task,
         extra={"event": "job_waits"},
     )

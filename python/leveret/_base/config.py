@@ -23,6 +23,7 @@ __all__ = [
     "bytes_of",
     "encoding_of",
     "from_project",
+    "if_on_other_file",
     "lookup",
     "project_file",
     "settings",
@@ -359,3 +360,13 @@ def url(said: str | None = None) -> str:
             "cannot use the broker's path: its bytes are no UTF-8 text; rename the folder or file"
         ) from None
     return str(found)
+
+
+def if_on_other_file(where: str) -> str:
+    """Return what to check if a worker runs although a broker shows none. Empty unless the broker is a SQLite file."""
+    if not where.startswith("/"):
+        return ""
+    return (
+        f"; if a worker runs already, compare the file in its banner with {where}: another directory or a .env file "
+        "can change the path, so give all programs the same absolute one"
+    )

@@ -10,8 +10,10 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from leveret._base.blocking import tell_of_wait, wait
+from leveret import _core
+from leveret._base.blocking import CALL_INSTEAD, tell_of_wait, wait
 from leveret._base.clock import monotonic
+from leveret._base.config import if_on_other_file
 from leveret._base.errors import (
     Error,
     JobCancelled,
@@ -487,7 +489,12 @@ class Outcomes:
         head = f"no result of {self.named(job)} within {timeout:g} s"
         try:
             client = self.connection.client()
-            return head + client.why_no_result(view or client.look_up(job, starts=False), self.task, self.queue)
+            why = client.why_no_result(view or client.look_up(job, starts=False), self.task, self.queue)
+            if _core.running_job() is not None:
+                return f"{head}{why}. This wait holds a thread that the job may need; {CALL_INSTEAD}"
+            remedy = if_on_other_file(client.where()) if self.queue else ""  # only a sender is told of workers
+            reports = [msgspec.json.decode(body) for _, _, body in client.known("worker", "")] if remedy else []
+            return head + why + (remedy if all(each["state"] == "stopped" for each in reports) else "")
         except Exception as error:  # noqa: BLE001 - said instead
             return f"{head}: {error}"
 

@@ -19,7 +19,7 @@ from leveret._base.config import PROCESS_NUMBER
 from leveret._handlers.observers import flush
 from leveret._jobs.connection import Connection
 from leveret._programs.app_settings import Reporter, SettingsChanged, load_apps
-from leveret._programs.loading import is_app
+from leveret._programs.loading import if_in_src, is_app
 from leveret._tasks.middleware import outermost_package
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.registry import has_schedules, ordered_queues
@@ -321,7 +321,7 @@ def main(words: Sequence[str]) -> NoReturn:
     except (ValueError, TypeError, ImportError) as error:
         from leveret._programs.output import print_failure
 
-        print_failure(error, arguments.log_format)
+        print_failure(f"{error}{if_in_src(error)}", arguments.log_format)
         os._exit(_SET_UP)
     if arguments.template is not None and not arguments.plugin:  # plugins have destructors
         from leveret._programs.template import exit_quickly

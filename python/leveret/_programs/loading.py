@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from leveret.app import App
 
-__all__ = ["default_app", "is_app", "load_app", "source_folder"]
+__all__ = ["default_app", "if_in_src", "is_app", "load_app", "source_folder"]
 
 _LAST_LINES = 12
 """How many lines of a traceback are shown."""
@@ -134,8 +134,20 @@ def _look_here() -> str:
     return here
 
 
+def if_in_src(error: object) -> str:
+    """Return the remedy for a failed import of a package that the project has in `src/`, after a semicolon."""
+    if not isinstance(error, ModuleNotFoundError) or not error.name:
+        return ""
+    for project in (Path.cwd(), Path(project_file() or "pyproject.toml").absolute().parent):
+        source = project / "src"
+        if (source / error.name).is_dir() or (source / f"{error.name}.py").is_file():
+            return f'; "{error.name}" is in {source}: run pip install -e {project}, or set PYTHONPATH={source}'
+    return ""
+
+
 def _missing(target: str, module: str, here: str) -> ValueError:
-    return ValueError(f'cannot import {target}: there is no module "{module}" in {here} or where Python looks')
+    remedy = if_in_src(ModuleNotFoundError(name=module))
+    return ValueError(f'cannot import {target}: there is no module "{module}" in {here} or where Python looks{remedy}')
 
 
 def _failed(target: str, here: str, error: BaseException) -> str:
@@ -148,4 +160,4 @@ def _failed(target: str, here: str, error: BaseException) -> str:
     )
     lines = "".join(shown.format()).rstrip().splitlines()[-_LAST_LINES:]
     text = "\n".join(f"  {line}" for line in lines)
-    return f"cannot import {target} (looked in {here} first):\n{text}"
+    return f"cannot import {target} (looked in {here} first):\n{text}{if_in_src(error)}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING
 
 from leveret.errors import Unsupported
@@ -59,6 +60,7 @@ _BY_REMEDY = {
     ),
     "pydantic models travel as they are; pass the model, and leave the option out": "pydantic",
     "run the command `leveret celery`": "start worker_main Worker WorkController Beat bin apps",
+    'run the command `leveret celery`, as in: watchfiles --filter python "leveret celery -A APP worker"': "__main__",
     "use the fixtures of leveret.celery.contrib.pytest, or leveret.testing.Engine(app.leveret)": "manager mocks",
     "call AsyncResult.revoke, and let the task check leveret.current_job().cancelled": "abortable",
     "Leveret never raises it or warns with it; leave it out": (
@@ -105,6 +107,8 @@ class Refusing:
         def __getattr__(self, name: str) -> object:
             if hasattr(type(self), name):  # a property has raised AttributeError, which Python has dropped
                 return object.__getattribute__(self, name)
+            if name == "user_options" and "celery.bin.celery" in sys.modules:  # Celery's command reads this first
+                raise _NoAttribute(str(refusal("Celery's own command", "__main__")))
             if name in ATTRIBUTES:
                 raise _NoAttribute(str(refusal(f"{type(self).__name__}.{name}", name)))
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}; {_MANUAL}")

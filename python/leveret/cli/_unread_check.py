@@ -12,6 +12,7 @@ from leveret._admin.queues import known_queues, maybe, with_pauses
 from leveret._admin.wording import first_of
 from leveret._admin.worker_command import worker_command
 from leveret._admin.workers import workers
+from leveret._base.config import if_on_other_file
 from leveret._base.errors import Error
 from leveret.cli import _common
 
@@ -34,7 +35,8 @@ def status(url: str, named: Sequence[str]) -> tuple[str, str]:
         try:
             found, left_out = noted_queues(client, named)
             queues = with_pauses(client, found)
-            names = unread_queues(queues, ()) and unread_queues(queues, workers(client))  # reports take time
+            running = workers(client) if unread_queues(queues, ()) else []  # reports take time
+            names, elsewhere = unread_queues(queues, running), "" if running else if_on_other_file(client.where())
         except Error as error:  # a role that only sends needs no right to count
             return "ok", f"not checked: {error}"
     rest = f"; {left_out:,} older queues were not checked: name them by --queue" if left_out else ""
@@ -44,6 +46,7 @@ def status(url: str, named: Sequence[str]) -> tuple[str, str]:
     return "warning", (
         f"jobs wait in {first_of(names, _NAMED)}, which no worker reads; start one by "
         f"{worker_command(option, main_queue(names[0]))}, and see that the app imports the module of their tasks{rest}"
+        f"{elsewhere}"
     )
 
 

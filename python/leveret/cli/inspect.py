@@ -7,6 +7,7 @@ import time
 import click
 
 from leveret._admin.workers import workers
+from leveret._base.config import if_on_other_file
 from leveret._base.durations import duration
 from leveret.cli import _common
 
@@ -32,7 +33,8 @@ def show_workers(url: str | None, as_json: bool) -> None:
         _common.emit({"url": _common.shown_url(url), "workers": [worker.as_json() for worker in found]})
         return
     if not found:
-        print(f"no workers are running at {broker.where()}: start one by leveret worker")
+        where = broker.where()
+        print(f"no workers are running at {where}: start one by leveret worker{if_on_other_file(where)}")
         return
     now = time.time()
     rows = [

@@ -68,7 +68,7 @@ def test_settings_become_a_policy_for_workers_and_a_way_of_sending(app: leveret.
         ({"queue": "no such/name"}, "queue"),
         ({"retries": 3}, 'there is no setting retries; did you mean "max_retries"'),
         ({"time_limit": 3}, "there is no setting time_limit; use hard_limit"),
-        ({"bind": True, "base": int}, "no setting base, bind; base: use middleware; bind: leave it out, and call"),
+        ({"bind": True, "base": int}, "no setting base, bind; base: use middleware, .*; bind: leave it out, and call"),
         ({"priority": 9}, 'priority must be "high", "normal" or "low", not 9'),
         ({"middleware": leveret.Middleware()}, r"middleware must be a list, such as \[Tenant\(\)\], not <"),
         ({"middleware": [leveret.Middleware]}, r"not <class .*; write Middleware\(\)"),
@@ -158,8 +158,8 @@ def test_an_app_includes_modules_by_name_or_object() -> None:
     assert module.report("May") == "report of May"
     with by_name, by_name.worker():
         assert module.report.send("May").result(30) == "report of May"
-    with pytest.raises(ValueError, match=r'cannot include "report" \(.*shared_tasks.py:\d+\) in .*includes it already'):
-        leveret.App("memory://other", include=[module])
+        with pytest.raises(ValueError, match=r'cannot include "report" \(.*shared_tasks.py:\d+\) in .*it already'):
+            leveret.App("memory://other", include=[module])
     assert sorted(by_name.load()) == ["report", "work"], "once is enough"
 
 
