@@ -22,7 +22,7 @@ from leveret._admin.wording import counted
 from leveret._base.config import PROCESS_NUMBER, lookup
 from leveret._programs.aside import Aside
 from leveret._programs.child import share_of_cores
-from leveret.celery._loading import POOLS, VARIABLE, find_app, pool_of, shut_down
+from leveret.celery._loading import POOLS, VARIABLE, find_app, pool_of, shut_down, wait_for_broker
 from leveret.celery._periodic import is_scheduler, uses_table
 from leveret.celery._refusals import refusal
 from leveret.celery._routes import declared_queues, purged_queues
@@ -292,7 +292,7 @@ def worker(**options: Any) -> int:
     variables = share_of_cores(expected) | ({} if preloads else {PROCESS_NUMBER: "0"})
     if options["purge"]:
         with _pid_in(_file_name(options["pidfile"], _node(options["hostname"]))), Aside("error", "text") as aside:
-            aside.call(lambda: _purge(options | {"force": True}), {})
+            aside.call(lambda: _purge(options | {"force": True}, waits=True), {})
     with Aside(_LEVELS[options["loglevel"]], _log_format(options)) as aside:
         given, words = aside.call(lambda: _plan_worker(options), variables)
         if share_of_cores(given["processes"]) != share_of_cores(expected):
@@ -304,6 +304,13 @@ def worker(**options: Any) -> int:
 def _chosen(options: dict[str, Any], default: list[str]) -> list[str]:
     """Return the queues of -Q without those of -X."""
     return [name for name in _names(options["queues"]) or default if name not in _names(options["exclude_queues"])]
+
+
+def _grace(conf: Any) -> str:
+    """Return the option for how long a stop waits. With REMAP_SIGTERM, it is Celery's cold shutdown."""
+    if os.environ.get("REMAP_SIGTERM") != "SIGQUIT":
+        return "--unlimited-grace"
+    return f"--grace={max(float(conf.worker_soft_shutdown_timeout or 0), 1)}"  # an idle worker needs a moment too
 
 
 def _plan_worker(options: dict[str, Any]) -> tuple[dict[str, Any], list[str]]:
@@ -322,7 +329,7 @@ def _plan_worker(options: dict[str, Any]) -> tuple[dict[str, Any], list[str]]:
     count = int(conf.worker_concurrency or 0) or _core.allowed_cores()
     given["processes"] = count if pool == "prefork" else 1
     words = [f"--processes={given['processes']}", f"--threads={count if pool == 'threads' else 1}"]
-    words += [f"--queue={','.join([*given['queues'], given['flows']])}", f"--name={given['node']}", "--unlimited-grace"]
+    words += [f"--queue={','.join([*given['queues'], given['flows']])}", f"--name={given['node']}", _grace(conf)]
     words += [
         f"--interrupts={'firm' if pool == 'prefork' else 'off'}",
         "--schedules" if given["beat"] else "--no-schedules",
@@ -367,8 +374,10 @@ def doctor(management: str | None, as_json: bool) -> int:
     return 0 if is_sound else 1
 
 
-def _purge(options: dict[str, Any]) -> None:
+def _purge(options: dict[str, Any], *, waits: bool = False) -> None:
     app, _ = _loaded("", {})
+    if waits:
+        wait_for_broker(app)
     queues = _chosen(options, purged_queues(app.conf))
     if queues and not options["force"]:
         click.confirm(f"Delete all jobs that wait in {', '.join(queues)}?", abort=True, err=True)

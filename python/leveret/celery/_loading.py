@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import sys
+import time
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
@@ -12,7 +13,9 @@ from types import ModuleType, SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from leveret._handlers.worker_logs import handlers_of
+from leveret._programs.loading import if_in_src
 from leveret._programs.output import OWN_HANDLER
+from leveret._tasks.publishing import connection_of
 from leveret.celery import signals
 from leveret.celery._forgotten import forgotten_tasks, other_integrations
 from leveret.celery._imports import by_name, import_if_there
@@ -27,12 +30,14 @@ from leveret.logs import JobFilter, JsonFormatter
 if TYPE_CHECKING:
     import leveret
 
-__all__ = ["POOLS", "VARIABLE", "find_app", "import_tasks", "load", "pool_of", "shut_down"]
+__all__ = ["POOLS", "VARIABLE", "find_app", "import_tasks", "load", "pool_of", "shut_down", "wait_for_broker"]
 
 VARIABLE = "_LEVERET_CELERY"
 """The environment variable in which the command tells its processes what it was given, as JSON."""
 POOLS = {"prefork": "prefork", "processes": "prefork", "solo": "solo", "threads": "threads"}
 _HEARS_SHUTDOWN = "hears-shutdown"
+_PAUSE_STEP, _LONGEST_PAUSE = 2, 30
+"""Seconds between two attempts to reach the broker, as in Celery."""
 
 _log = logging.getLogger("leveret.celery")
 
@@ -57,7 +62,7 @@ def find_app(given: dict[str, Any]) -> Any:
     try:
         found = by_name(target)
     except (AttributeError, ImportError) as error:
-        raise ValueError(f"cannot import {target} (looked in {here} first): {error}") from error
+        raise ValueError(f"cannot import {target} (looked in {here} first): {error}{if_in_src(error)}") from error
     app = _app_in(found) if isinstance(found, ModuleType) else found
     if not isinstance(app, Celery):
         raise ValueError(f"cannot load {target}: it has no app of leveret.celery; import Celery from leveret.celery")  # noqa: TRY004 - what was named is wrong
@@ -149,6 +154,23 @@ def _be_main_process() -> None:
     template.when_forked.append(lambda: signals.worker_ready.send(process.worker))
 
 
+def wait_for_broker(app: Any) -> None:
+    """Return when the broker answers, or before the last attempt that the settings allow. The caller makes that one."""
+    connection, most, failures = connection_of(app.leveret), app.conf.retries_at_start(), 0
+    while failures < most and connection.connected is None:
+        try:
+            connection.client()
+        except BrokerUnavailable as error:
+            failures += 1
+            pause = min(failures * _PAUSE_STEP, _LONGEST_PAUSE)
+            _log.disabled = False  # logging.config.dictConfig disables all loggers that it does not name
+            _log.error("%s; trying again in %d s (%d/%g)", error, pause, failures, most)
+            time.sleep(pause)
+        else:
+            connection.disconnect()  # this process may never send a job
+            return
+
+
 def load(given: dict[str, Any]) -> leveret.App:
     """Load the app with all its tasks, in a process that runs jobs or sends those of schedules."""
     app = find_app(given)
@@ -162,15 +184,16 @@ def load(given: dict[str, Any]) -> leveret.App:
     native: leveret.App = app.broker.load()
     if text := forgotten_tasks(app.conf):
         raise ValueError(f"cannot start: {text}")
-    if is_first:
-        with suppress(BrokerUnavailable):  # the worker says that itself, and beat tries again
-            for queue in given.get("queues") or {task.queue for task in native.tasks.values()}:
-                app.broker.check_queue(queue)
     _set_up_logging(app.conf, given["level"], given.get("logfile"), given.get("log_format", "text"))
     _log_through_celery()
     if given.get("preload"):
         _be_main_process()
     if is_first:
+        if given["command"] == "worker":  # it connects when this process has loaded the app
+            wait_for_broker(app)
+        with suppress(BrokerUnavailable):  # the worker says that itself, and beat tries again
+            for queue in given.get("queues") or {task.queue for task in native.tasks.values()}:
+                app.broker.check_queue(queue)
         _warn(app, native, given)
         if given["beat"]:
             signals.beat_init.send(process.worker)

@@ -35,6 +35,9 @@ _FOLLOWED: dict[str, Any] = {
     **dict.fromkeys(("enable_utc", "task_create_missing_queues", "worker_hijack_root_logger"), True),
     **dict.fromkeys(("imports", "include", "leveret_left_on_celery"), ()),
     **dict.fromkeys(("beat_cron_starting_deadline", "broker_use_ssl", "broker_login_method")),
+    "broker_connection_max_retries": 100,
+    "broker_connection_retry": True,
+    "broker_connection_retry_on_startup": None,
     "broker_connection_timeout": 4,
     "beat_schedule": {},
     "beat_scheduler": "celery.beat:PersistentScheduler",
@@ -48,6 +51,7 @@ _FOLLOWED: dict[str, Any] = {
     "worker_log_format": "[%(asctime)s: %(levelname)s/%(processName)s] %(message)s",
     "worker_disable_rate_limits": False,
     "worker_pool": "prefork",
+    "worker_soft_shutdown_timeout": 0,
     "worker_task_log_format": "[%(asctime)s: %(levelname)s/%(processName)s] %(task_name)s[%(task_id)s]: %(message)s",
 }
 """The settings that apply, with their defaults."""
@@ -67,8 +71,7 @@ _FIXED: dict[str, Any] = {
 """The settings that are refused with any other value. For None, any false value will do."""
 _IGNORED: dict[str, Any] = {
     **dict.fromkeys(("result_accept_content", "result_compression", "task_compression", "result_persistent")),
-    **dict.fromkeys(("broker_pool_limit", "broker_heartbeat", "broker_connection_retry")),
-    **dict.fromkeys(("broker_connection_retry_on_startup", "broker_connection_max_retries", "result_extended")),
+    **dict.fromkeys(("broker_pool_limit", "broker_heartbeat", "result_extended")),
     **dict.fromkeys(("task_default_exchange", "task_default_routing_key", "task_queue_max_priority")),
     **dict.fromkeys(("task_send_sent_event", "worker_send_task_events", "worker_redirect_stdouts", "worker_state_db")),
     **dict.fromkeys(("beat_max_loop_interval", "beat_schedule_filename")),
@@ -124,7 +127,8 @@ def as_seconds(value: Any) -> float | None:
 def _refusal_of(name: str, value: Any, key: str) -> Unsupported | None:
     """Return the error for a setting that would change an outcome. `key` is its name as the program has written it."""
     if name in _FIXED and value not in (None, _FIXED[name]) and (value or _FIXED[name] is not None):
-        return refusal(f"the setting {key}", name if name in REMEDIES else name.removeprefix("task_"))
+        chosen = f"{value} in " if name.endswith("_serializer") else ""  # other values may be secrets
+        return refusal(f"{chosen}the setting {key}", name if name in REMEDIES else name.removeprefix("task_"))
     if name == "task_default_exchange_type" and value == "fanout":
         return refusal("a fanout exchange", "exchange")
     if name.endswith("_transport_options") and value and any(map(value.get, _PREFIXES)):
@@ -324,6 +328,13 @@ class Settings:
             return None
         pauses = (policy["interval_start"] + policy["interval_step"] * each for each in range(int(retries)))
         return timeout + float(sum(min(pause, policy["interval_max"]) for pause in pauses))
+
+    def retries_at_start(self) -> float:
+        """Return how often a worker that starts tries again to reach its broker."""
+        wanted, most = self.broker_connection_retry_on_startup, self.broker_connection_max_retries
+        if not (self.broker_connection_retry if wanted is None else wanted):
+            return 0
+        return math.inf if most is None else int(most)
 
     def refused(self) -> dict[str, str]:
         """Return the error of each setting that would change an outcome, and that leveret.celery does not follow."""
