@@ -15,7 +15,7 @@ from uuid import NAMESPACE_OID, uuid5
 
 import leveret
 from leveret._base import config
-from leveret._base.job_ids import is_made, split_id
+from leveret._base.job_ids import is_made, shown_id, split_id
 from leveret._jobs.states import UNSEEN
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.registry import registry_of
@@ -34,7 +34,9 @@ from leveret.celery._state import process, stored_id
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 
-__all__ = ["KEEP_DEAD", "Broker", "lifespan_around"]
+    from leveret._admin.jobs import Job
+
+__all__ = ["KEEP_DEAD", "Broker", "lifespan_around", "refusal_of_steps"]
 
 KEEP_DEAD = timedelta(days=30)
 _AT_ONCE = 1000
@@ -92,6 +94,14 @@ def _limit_of(task: Any) -> Any:
 def _mark_of(job: str, fact: str = "revoked") -> str:
     """Return the id of the cancelled job that says that this one was `revoked`, or that it was `unsent` then."""
     return f"{fact}-{uuid5(NAMESPACE_OID, job).hex}"
+
+
+def refusal_of_steps() -> leveret.Unsupported:
+    """Return the error for a broker that cannot keep a job that waits."""
+    return refusal(
+        "chains, chords, links, replace and retries with other options on RabbitMQ without a database",
+        remedy="set result_backend to postgresql://host/database, or to sqlite:///path on one machine",
+    )
 
 
 @contextmanager
@@ -366,10 +376,7 @@ class Broker:
     def check_steps(self) -> None:
         """Raise Unsupported if the broker cannot keep a job that waits."""
         if not connection_of(self.native).client().abilities().keeps_gates:
-            raise refusal(
-                "chains, chords, links, replace and retries with other options on RabbitMQ without a database",
-                remedy="set result_backend to postgresql://host/database, or to sqlite:///path on one machine",
-            )
+            raise refusal_of_steps()
 
     def cancel(self, job: str, *, terminate: bool) -> None:
         """Cancel a job by its id. That needs no store, unlike `App.job`."""
@@ -401,13 +408,11 @@ class Broker:
             key = leveret.current_job().id  # with a key of its own, this job leaves the id free
             native.tasks[_flows.SKIP].options(id=job, idempotency_key=key, priority="high").send(revoked())
 
-    def was_revoked_unsent(self, job: str) -> bool:
+    def was_revoked_unsent(self, job: Job) -> bool:
         """Tell whether a chain has sent this job after its revocation. Such a job never runs its task."""
-        client = connection_of(self.native).client()
-        if not client.abilities().keeps_gates or not client.fetch_results([_mark_of(job, "unsent")]):
+        if job.task != _flows.SKIP and "passes" not in job.headers.get(HEADER, {}):
             return False
-        info = self.native.find_job(job)
-        return info is not None and (info.task == _flows.SKIP or "passes" in info.headers.get(HEADER, {}))
+        return bool(connection_of(self.native).client().fetch_results([_mark_of(shown_id(job.id), "unsent")]))
 
     def cancelled(self, jobs: list[str]) -> set[str]:
         """Return those of the ids that `cancel` was called with, as the broker has them."""

@@ -10,10 +10,11 @@ import leveret
 from leveret._base.clock import monotonic
 from leveret._jobs.states import FINISHED
 from leveret._tasks.publishing import connection_of
-from leveret.celery import _progress, exceptions, states
-from leveret.celery._failures import End, end_of, end_of_attempt, revoked
+from leveret.celery import exceptions, states
+from leveret.celery._failures import End, end_of
 from leveret.celery._refusals import Refusing, missing_in, refusal
-from leveret.celery._state import current_app, joins_denied, setting, stored_id, successor_id
+from leveret.celery._state import current_app, joins_denied, setting, stored_id
+from leveret.celery._unfinished import unfinished_state
 from leveret.celery._values import arrived
 
 if TYPE_CHECKING:
@@ -155,28 +156,10 @@ class AsyncResult(ResultBase):
         job = self._job()
         if job is None:
             return self._end or End(states.PENDING)
-        state = job.state()
-        if state in FINISHED:
-            with suppress(exceptions.TimeoutError):  # it was replayed or erased just now
-                return _off_the_loop(lambda: self._wait(job, 0))
-        elif self.sent is None and state != "unknown" and self.app.broker.was_revoked_unsent(job.id):
-            return end_of(revoked(), None)
-        return self._unfinished(job) if exact and state != "unknown" else End(states.PENDING)
-
-    def _unfinished(self, job: leveret.Job[Any]) -> End:
-        if not self.app.broker.keeps_records():
-            return _progress.read(self.app, job.id, None) or End(states.PENDING)
-        if (info := self.app.leveret.find_job(job.id)) is not None:
-            while info.state == "parked" and (new := self.app.leveret.find_job(successor_id(info.id))) is not None:
-                info = new
-            if info.state in FINISHED:  # meanwhile
-                return self._now(exact=False)
-            if (told := _progress.read(self.app, info.id, info.retry_count)) is not None:
-                return told
-            if info.state == "running" and info.started is not None:  # only `track_started` records that time
-                return End(states.STARTED)
-            if info.attempts or (info.retry_count and info.id != job.id):
-                return end_of_attempt(info.attempts[-1].error if info.attempts else "Retry with other options")
+        if (end := unfinished_state(self.app, job, exact=exact, was_sent=self.sent is not None)) is not None:
+            return end
+        with suppress(exceptions.TimeoutError):  # it was replayed or erased just now
+            return _off_the_loop(lambda: self._wait(job, 0))
         return End(states.PENDING)
 
     def get(  # noqa: PLR0913 - the parameters are Celery's

@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 import leveret
 import pytest
 from leveret._tasks.publishing import connection_of
+from leveret.celery import Celery
 from support.postgresql_site import make_app, new_site
 from support.processes import PATIENCE, until
 from support.proxy import ProxyProcess
@@ -319,3 +320,36 @@ def test_a_sender_that_was_frozen_checks_its_connection_before_it_sends(site, re
         sender.send_signal(signal.SIGCONT)
         sender.communicate("\n", PATIENCE)
     assert (relay.count("v1_publish"), site.count("body")) == (1, 2)
+
+
+def test_the_state_of_an_unfinished_celery_job_takes_few_round_trips(site, relay):
+    celery = Celery("polled", broker=site.url(relay.port), backend="rpc://", set_as_current=False)
+    began, may_end = threading.Event(), threading.Event()
+
+    @celery.task(bind=True, shared=False)
+    def work(self):
+        self.update_state(state="HALF")
+        began.set()
+        may_end.wait(PATIENCE)
+
+    def trips(result, state):
+        until(lambda: result.state == state, state)
+        counts = []
+        for _ in range(3):  # the connection has work of its own now and then
+            before = len(relay.trips)
+            assert result.state == state
+            counts.append(len(relay.trips) - before)
+        return min(counts)
+
+    with celery, celery.leveret:
+        sent = work.delay()
+        both = sent, celery.AsyncResult(sent.id)
+        counts = {"queued": [trips(each, "PENDING") for each in both]}
+        counts["unknown"] = [trips(celery.AsyncResult("never-sent"), "PENDING")]
+        direct = Celery("polled", broker=site.url(), backend="rpc://", set_as_current=False)
+        direct.task(bind=True, shared=False, name=work.name)(work.run.__func__)
+        with direct, direct.leveret, direct.leveret.worker():
+            assert began.wait(PATIENCE)
+            counts["running"] = [trips(each, "HALF") for each in both]
+            may_end.set()
+    assert counts == {"queued": [2, 2], "running": [3, 3], "unknown": [4]}
