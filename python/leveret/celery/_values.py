@@ -96,9 +96,9 @@ def for_each(convert: Callable[[Any], Any], args: Any, kwargs: Any) -> tuple[lis
     return [*map(convert, args)], {name: convert(value) for name, value in kwargs.items()}
 
 
-def encoded(value: Any) -> str:
+def encoded(value: Any, *, is_result: bool = False) -> str:
     """Return a value with its types as JSON. Raises TypeError or ValueError if it cannot be an argument of a job."""
-    return _core.encode_result(value, _describer, to_builtins).decode()
+    return _core.encode_result(value, _of_results if is_result else _describer, to_builtins).decode()
 
 
 def decoded(text: str, *, plain: bool = False) -> Any:

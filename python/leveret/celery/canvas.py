@@ -180,9 +180,9 @@ class Signature(dict[str, Any], Refusing):
             merged[key] = _trees.as_list(self.options.get(key)) + _trees.as_list(options.get(key))
         return merged
 
-    def _tree(self, args: Any, kwargs: Any, options: dict[str, Any]) -> _trees.Node:
+    def _with(self, args: Any, kwargs: Any, options: dict[str, Any]) -> dict[str, Any]:
         args, kwargs = self._merged(args, kwargs)
-        return _trees.tree({**self, "args": args, "kwargs": kwargs, "options": self._options(options)})
+        return {**self, "args": args, "kwargs": kwargs, "options": self._options(options)}
 
     def apply_async(self, args: Any = None, kwargs: Any = None, **options: Any) -> Any:
         """Send it, with more arguments and options. Return its result."""
@@ -193,9 +193,10 @@ class Signature(dict[str, Any], Refusing):
                 return app.send_task(self.task, *self._merged(args, kwargs), **self._options(options))
             return task.apply_async(*self._merged(args, kwargs), **self._options(options))
         if app.conf.task_always_eager:
+            app.rehearsal.check_send(self._with(args, kwargs, options))
             with setting(joins_denied, False):  # noqa: FBT003 - the variable's value
                 return self.apply(args, kwargs, **options)
-        return _flows.launch(app, self._tree(args, kwargs, options))
+        return _flows.launch(app, _trees.tree(self._with(args, kwargs, options)))
 
     def delay(self, /, *args: Any, **kwargs: Any) -> Any:
         """Do what `apply_async` does, without options."""
@@ -205,7 +206,7 @@ class Signature(dict[str, Any], Refusing):
         """Run it in this thread, and return its result."""
         if self.subtask_type is None:
             return self.type.apply(*self._merged(args, kwargs), **self._options(options))
-        return _flows.run_eagerly(self.app, self._tree(args, kwargs, options))
+        return _flows.run_eagerly(self.app, _trees.tree(self._with(args, kwargs, options)))
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         """Call the task's function. A chain is sent instead."""

@@ -457,6 +457,7 @@ def test_a_result_can_be_read_in_an_event_loop(app):
         assert asyncio.run(view()) == (((1,), {}), "SUCCESS")
 
 
+@pytest.mark.filterwarnings("ignore:this works only with task_always_eager")
 def test_eager_calls_need_no_broker_and_can_raise_and_store(app):
     app.conf.update(broker_url="redis://nowhere", task_always_eager=True)
     changing, failing, given = app.task(lambda items: items.pop()), app.task(fail), [1]

@@ -18,6 +18,7 @@ from leveret.celery._imports import by_name, import_if_there
 from leveret.celery._noting import doctor_goes_on, noted
 from leveret.celery._periodic import zone_of
 from leveret.celery._refusals import Refusing, refusal
+from leveret.celery._rehearsal import Rehearsal
 from leveret.celery._settings import Settings
 from leveret.celery._state import Proxy, apps, current_app, process, running, this_thread, uuid
 from leveret.celery._trees import tree
@@ -49,6 +50,13 @@ def _check_early(function: Any, options: dict[str, Any]) -> None:
     """Refuse a task's options in the line that gives them. Doctor names them once, when the task is made."""
     if noted.get() is None:
         check_options(options.get("name") or function.__name__, options.get)
+
+
+def _task_class(given: Any) -> type:
+    """Return a class of tasks, which may be given by its name. If that fails, doctor goes on with `Task`."""
+    with doctor_goes_on():
+        return _original.based_on(by_name(given), Task)
+    return Task
 
 
 class _Tasks(dict[str, Any]):
@@ -99,6 +107,7 @@ class Celery(Refusing):
         self.conf.update({name: value for name, value in given.items() if value is not None})
         self.control = Control(self)
         self.broker = Broker(self)
+        self.rehearsal = Rehearsal(self)
         self.eager_results = EagerResults()
         self.oid = uuid()
         self._lock = threading.RLock()
@@ -187,7 +196,7 @@ class Celery(Refusing):
     def Task(self) -> Any:  # noqa: N802 - the name is Celery's
         """The base class of the app's tasks. It may be replaced until they are first used."""
         if "Task" not in vars(self):
-            vars(self)["Task"] = type("Task", (_original.based_on(by_name(self.task_cls), Task),), {"_app": self})
+            vars(self)["Task"] = type("Task", (_task_class(self.task_cls),), {"_app": self})
         return vars(self)["Task"]
 
     @Task.setter
@@ -242,7 +251,7 @@ class Celery(Refusing):
         run = function if options.get("bind") else staticmethod(function)
         own |= {"run": run, "__wrapped__": run, "is_bound": bool(options.get("bind")), "_app": self}
         own |= {"name": self.name_of(function, options), "__doc__": function.__doc__, "__module__": function.__module__}
-        base = _original.based_on(by_name(options.get("base")) or self.Task, Task)
+        base = _task_class(options.get("base") or self.Task)
         task: Any = type(function.__name__, (base,), own)()
         task.__name__, task.__qualname__ = function.__name__, getattr(function, "__qualname__", "")
         return self.register_task(task)

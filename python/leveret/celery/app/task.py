@@ -169,6 +169,8 @@ class Task(Refusing):
         options |= {"producer": producer} if producer is not None else {}
         if app.conf.task_always_eager and not _sending.is_catching(task_id):
             _sending.check_options(self.name, routed(app, self.name, options))
+            sent = Signature(self, args, kwargs, options, link=link, link_error=link_error)
+            app.rehearsal.check_send(sent, is_final=True)
             args, kwargs = for_each(_copied, args or (), kwargs or {})
             with setting(joins_denied, True):  # noqa: FBT003 - the variable's value
                 return self.apply(args, kwargs, task_id=task_id, link=link, link_error=link_error, **options)
@@ -188,7 +190,10 @@ class Task(Refusing):
 
     def apply(self, args: Any = None, kwargs: Any = None, **options: Any) -> EagerResult:
         """Run the task in this thread, with its hooks, signals and retries. With `throw`, raise its exception."""
-        return _running.apply(self, args, kwargs, options)
+        result = _running.apply(self, args, kwargs, options)
+        if self.app.conf.task_always_eager and result.successful():
+            self.app.rehearsal.check_result(self, result.result)
+        return result
 
     def AsyncResult(self, task_id: Any, **options: Any) -> Any:  # noqa: N802 - the name is Celery's
         """Return the result of a job by its id."""
@@ -257,6 +262,8 @@ class Task(Refusing):
         asked, following = _running.asked.get(), (args, kwargs)
         if asked is not None:
             times = {"countdown": countdown, "eta": eta}
+            if request.is_eager and self.app.conf.task_always_eager:
+                self.app.rehearsal.check_send(Signature(self, args, kwargs, options | times))
             asked.append((retry, following if request.is_eager else self._next_job(args, kwargs, times, options)))
         if throw:
             raise retry
@@ -285,6 +292,8 @@ class Task(Refusing):
     def on_replace(self, sig: Any) -> Any:
         """Do the work of `replace`. An override may change the signature first."""
         if self.request.is_eager or self.request.called_directly:
+            if self.request.is_eager and self.app.conf.task_always_eager:
+                self.app.rehearsal.check_send(sig, waits=True)
             return sig.apply().get(disable_sync_subtasks=False)
         _replacing.replace(self.app, self.request, sig)
         raise _original.exception_class(Ignore)("Replaced by new task")
@@ -362,6 +371,8 @@ def check_options(name: str, option: Callable[[str], Any]) -> None:
         value = option(key)
         if value not in (None, allowed) and (value or allowed is not None):
             with doctor_goes_on():
+                if key == "Strategy" and option("flush_every"):
+                    raise refusal(f'Batches for the task "{name}"', remedy="declare it with @app.leveret.batch_task")
                 raise refusal(f'{key} of the task "{name}"', key)
     if option("backend") is not None:
         with doctor_goes_on():
