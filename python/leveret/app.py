@@ -182,7 +182,7 @@ class App:
 
         Raises:
             ImportError: Or whatever importing them raises.
-            ValueError: If two tasks have one name, or a task belongs to another app.
+            ValueError: If two tasks have one name, or a task belongs to another app that is open.
         """
         self._registry.load(self)
         return self.tasks

@@ -20,7 +20,7 @@ from leveret.celery._scanning import findings, is_own, place_of
 from leveret.celery._sending import level_of
 from leveret.celery._state import setting
 from leveret.celery.exceptions import CeleryError
-from leveret.cli.doctor import Checks, examine
+from leveret.cli.doctor import WARNING, Checks, examine
 from leveret.errors import Error, Unsupported
 
 if TYPE_CHECKING:
@@ -154,7 +154,7 @@ def examine_app(target: str, management: str | None) -> Checks:
             with setting(noted, of_settings):
                 has_broker = _check_settings(app)
             url = _load(app)
-            code = findings(app)
+            code, doubts = findings(app)
     finally:
         sys.meta_path.remove(_Loader)
     settings, scanned = [text for _, text in _lines(of_settings)], {line.partition(": ")[0] + ": " for line in code}
@@ -168,4 +168,6 @@ def examine_app(target: str, management: str | None) -> Checks:
     others = [app.conf.status()[1]] if app.conf.ignored() else app.conf.warnings()
     checks.run("celery settings", lambda: _status(settings, others) if settings else app.conf.status())
     checks.run("celery code", lambda: _status(code, other_integrations(app.conf)))
+    if doubts:
+        checks.add("celery doubts", WARNING, "\n".join(doubts))
     return checks

@@ -14,8 +14,9 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
+from leveret.celery._overrides import UNCALLED, complaint, loaded_overrides
 from leveret.celery._refusals import ATTRIBUTES, refusal
-from leveret.celery._routes import routed
+from leveret.celery._routes import has_functions, routed
 from leveret.celery._running import FOLLOWERS, Context
 from leveret.celery._sending import check_options, level_of
 from leveret.celery._state import Proxy
@@ -33,8 +34,9 @@ if TYPE_CHECKING:
 __all__ = ["findings", "is_own", "place_of"]
 
 _PACKAGE = "leveret.celery"
-_KINDS = (Celery, Task, Signature, GroupResult, AsyncResult)
-_ATTRIBUTES: dict[str, type] = {"app": Celery, "control": Control, "GroupResult": GroupResult, "request": Context}
+_KINDS = tuple(UNCALLED)
+_ATTRIBUTES: dict[str, type] = {"app": Celery, "control": Control, "request": Context}
+_ATTRIBUTES |= {"GroupResult": GroupResult, "Task": Task}
 _RESULTS: dict[str, type] = {
     **dict.fromkeys(("AsyncResult", "apply_async", "delay", "send_task"), AsyncResult),
     **dict.fromkeys(("s", "set", "si", "signature"), Signature),
@@ -45,6 +47,17 @@ _RESULTS: dict[str, type] = {
 _OF_SEND = {"args", "kwargs", "link", "link_error", "name"}
 _BY_VALUE = {"exchange", "routing_key", "serializer"}
 """The options of a send that are refused only with some values."""
+_SENDS = {"apply_async", "apply_async_on_commit", "send_task"}
+_WITH_OPTIONS = {"retry", "revoke", "set", "signature", "subtask", "terminate"}
+_ALLOWED = {
+    "exchange": "only the name of the job's queue works",
+    "priority": "each number must be in the setting leveret_priorities",
+    "routing_key": "only a key of the job's queue works",
+    "serializer": "only json works",
+    "signal": "only SIGTERM and SIGKILL work",
+    **dict.fromkeys(("**", "options"), "a priority, an exchange or an unknown option may be refused"),
+}
+"""The keywords whose values may be refused."""
 _OF_GET = {*inspect.signature(AsyncResult.get).parameters}
 _OF_RETRY = {*inspect.signature(Task.retry).parameters}
 
@@ -65,6 +78,10 @@ class _Reader(ast.NodeVisitor):
 
     def __init__(self, app: Any, module: str, package: str, no_steps: Unsupported | None) -> None:
         self.found: list[tuple[int, str]] = []
+        self.doubts: list[tuple[int, str]] = []
+        """What may be refused, depending on a value."""
+        self._bodies: dict[str, list[ast.stmt]] = {}
+        """The statements of the module's classes, with those of their bases."""
         self._package = package
         self._app = app
         self._no_steps = no_steps
@@ -123,12 +140,23 @@ class _Reader(ast.NodeVisitor):
                 self._names[each.asname or each.name] = _kind_of(self._import(node.lineno, module, each.name))
 
     def visit_ClassDef(self, node: ast.ClassDef) -> None:
-        """Note the class for `self`."""
+        """Note the class for `self`, and check what it overrides."""
         before = self._class
         bases: list[Any] = [kind for kind in map(self._kind, node.bases) if kind]
-        self._class = self._names.get(node.name) or next(iter(bases), None)
+        self._names[node.name] = self._class = self._names.get(node.name) or next(iter(bases), None)
+        inherited = [each for base in node.bases for each in self._bodies.get(ast.unparse(base), ())]
+        self._bodies[node.name] = node.body + inherited
+        for each in self._bodies[node.name] if self._class else ():
+            if isinstance(each, ast.FunctionDef):
+                self._check_override(self._class, each.name, each.decorator_list[0] if each.decorator_list else each)
+            elif isinstance(each, ast.Assign) and not issubclass(self._class, Task):  # a task's may be an option
+                self._check_override(self._class, ast.unparse(each.targets[0]), each)
         self.generic_visit(node)
         self._class = before
+
+    def _check_override(self, kind: type, name: str, node: ast.expr | ast.stmt) -> None:
+        if text := complaint(kind, name):
+            self.found.append((node.lineno, text))
 
     def visit_FunctionDef(self, node: ast.FunctionDef | ast.AsyncFunctionDef) -> None:
         """Read a function with names of its own."""
@@ -158,6 +186,8 @@ class _Reader(ast.NodeVisitor):
         """Check that the object has the attribute."""
         self.generic_visit(node)
         name, kind = node.attr, self._kind(node.value)
+        if kind is not None and isinstance(node.ctx, ast.Store) and ast.unparse(node.value) != "self":
+            self._check_override(kind, name, node)
         if kind is None or (issubclass(kind, Celery) and name in vars(self._app)):
             return
         if kind is Context and name in FOLLOWERS:
@@ -181,6 +211,25 @@ class _Reader(ast.NodeVisitor):
                 self._check_call(kind, ast.unparse(node.func.value), node.func.attr, given)
         except Unsupported as error:
             self.found.append((node.lineno, str(error)))
+        else:
+            self._check_values(node)
+
+    def _check_values(self, node: ast.Call) -> None:
+        """Note the keywords of a call that `_check_call` could not judge, because of their value or their receiver."""
+        called = node.args[0] if ast.unparse(node.func).endswith("partial") and node.args else node.func
+        owner, _, method = ast.unparse(called).rpartition(".")
+        kind = self._kind(called.value) if isinstance(called, ast.Attribute) else None
+        is_canvas = not owner and (method == "signature" or issubclass(self._kind(called) or object, Signature))
+        if not (method in _SENDS or (kind and method in _WITH_OPTIONS) or is_canvas):
+            return
+        is_checked = kind and called is node.func and method != "signature" and not _has_own(kind, "apply_async")
+        fine = {"priority": ("high", "normal", "low", *self._app.conf.leveret_priorities), "serializer": ("json",)}
+        for each in node.keywords:
+            name, value = each.arg or "**", self._value(each.value)
+            if name not in _ALLOWED or (name, owner) == ("**", "super()") or value in (None, *fine.get(name, ())):
+                continue
+            if isinstance(value, ast.expr) or not is_checked:
+                self.doubts.append((node.lineno, f"cannot know whether {ast.unparse(each)} works: {_ALLOWED[name]}"))
 
     def visit_BinOp(self, node: ast.BinOp) -> None:
         """Read `a | b` of signatures as a chain."""
@@ -212,7 +261,7 @@ class _Reader(ast.NodeVisitor):
             check_revocation(known.get("signal"), {name: given[name] for name in others})
         elif method in {"get", "join", "wait"} and {AsyncResult, GroupResult} & {*kind.__mro__}:
             check_wait({name: given[name] for name in given.keys() - _OF_GET})
-        elif method in {"apply_async", "retry", "send_task", "set"} and not _has_own(kind, "apply_async"):
+        elif method in {*_SENDS, "retry", "set"} and not _has_own(kind, "apply_async"):
             names = given.keys() - (_OF_RETRY if method == "retry" else _OF_SEND)
             if method == "retry" and any(name in known or "request" not in ast.unparse(given[name]) for name in names):
                 self._check_steps()  # a value of the request may be the job's own
@@ -253,9 +302,11 @@ def _modules() -> Iterator[tuple[Path, str, str]]:
                 yield each, ".".join(package if last == "__init__" else [*package, last]), ".".join(package)
 
 
-def findings(app: Any) -> list[str]:
-    """Return `file:line: error` for each use of what is not supported. The tasks must be loaded."""
-    found: list[str] = []
+def findings(app: Any) -> tuple[list[str], list[str]]:
+    """Return `file:line: text` for each use of what is not supported, and for each doubt. The tasks must be loaded."""
+    found, doubts = set[tuple[Path, int, str]](), set[tuple[Path, int, str]]()
+    for override in loaded_overrides():
+        (found if is_own(override[0]) else doubts).add(override)  # a site cannot edit a library
     no_steps = None
     try:
         app.broker.check_steps()
@@ -267,8 +318,14 @@ def findings(app: Any) -> list[str]:
             reader.read(ast.parse(file.read_bytes()))
         except (OSError, RecursionError, SyntaxError, ValueError) as error:
             reader.found.append((getattr(error, "lineno", None) or 1, f"cannot read it: {error}"))
-        found += [f"{file.relative_to(Path.cwd())}:{line}: {text}" for line, text in sorted(set(reader.found))]
-    return found
+        found.update((file, *each) for each in reader.found)
+        doubts.update((file, *each) for each in reader.doubts)
+    of_routes = f"cannot know what the functions of task_routes return: {_ALLOWED['options']}"
+    return _lines(found), _lines(doubts) + [of_routes] * has_functions(app.conf)
+
+
+def _lines(found: set[tuple[Path, int, str]]) -> list[str]:
+    return [f"{str(file).removeprefix(f'{Path.cwd()}/')}:{line}: {text}" for file, line, text in sorted(found)]
 
 
 def place_of(error: BaseException) -> str:

@@ -163,3 +163,160 @@ def test_one_run_of_doctor_names_all_that_would_stop_a_worker(tmp_path):
         *("the exchange of", "async function", "app.connection", "thumbnails declares", "--detach"),
     ]
     assert (ran.returncode, {text: said.count(text) for text in expected}) == (1, dict.fromkeys(expected, 1)), said
+
+
+def found_in(ran, name):
+    [check] = [each for each in json.loads(ran.stdout)["checks"] if each["check"] == name]
+    return check["status"], [line.split(": ", 1) for line in check["detail"].splitlines()]
+
+
+def assert_named(found, files):
+    """Each line with a comment must have one finding, which contains that comment."""
+    expected = {
+        f"shop/{name}.py:{number}": comment[1]
+        for name, text in files.items()
+        for number, line in enumerate(text.splitlines(), 1)
+        if (comment := re.search("  # (.*)", line))
+    }
+    assert sorted(place for place, _ in found) == sorted(expected)
+    assert [(place, text) for place, text in found if expected[place] not in text] == []
+
+
+COMPUTED = {
+    "__init__": FILES["__init__"] + "app.conf.leveret_priorities = {0: 'high'}",
+    "tasks": """
+from functools import partial
+from leveret.celery import Task, signature
+from . import app
+
+class Late(Task):
+    def apply_async(self, *args, **options):
+        return super().apply_async(*args, **options)
+
+@app.task(base=Late)
+def late(): pass
+
+@app.task(bind=True)
+def work(self, view, how, more):
+    work.apply_async(priority=0, serializer="json", countdown=how(), queue=how())
+    work.apply_async(priority=how())  # priority=how() works: each number must be in the setting leveret_priorities
+    work.apply_async_on_commit(serializer=how.name)  # only json
+    work.s().set(exchange=how)  # exchange=how
+    signature("work", routing_key=how)  # routing_key=how
+    work.signature(options=more)  # options=more
+    self.retry(**more)  # **more
+    app.control.revoke("a", signal=how)  # SIGTERM
+    late.apply_async(priority=9)  # priority=9
+    view.task.apply_async(priority=how)  # priority=how
+    view.task.apply_async(priority=0)
+    partial(work.apply_async, priority=9)  # priority=9
+    view.set(priority=how)
+""",
+}
+
+
+def test_doctor_warns_of_each_value_that_it_cannot_know(tmp_path):
+    ran = doctor(tmp_path, COMPUTED, "--json")
+    status, found = found_in(ran, "celery doubts")
+    assert (ran.returncode, status) == (0, "warning"), ran.stdout
+    assert_named(found, COMPUTED)
+
+
+OVERRIDING = {
+    "__init__": """
+from leveret.celery import Celery
+class App(Celery):
+    backend_cls = "shop.backend:Own"  # Celery.backend_cls
+    def _get_backend(self): pass  # Celery._get_backend
+    def gen_task_name(self, name, module): return name
+app = App("shop", broker="sqlite:///jobs.db", include=["shop.tasks"])
+""",
+    "mixins": """
+class Audited:
+    def add_trail(self, result): pass  # Task.add_trail
+""",
+    "tasks": """
+import sys
+sys.path.append("site-packages")
+from library import Named
+from leveret.celery.schedules import crontab
+from shop import app
+from shop.mixins import Audited
+
+class Base(Audited, Named):
+    def log(self): pass
+    def on_failure(self, *_): pass
+    @classmethod  # Task.bind
+    def bind(cls, app): pass
+
+class Workdays(crontab):
+    def remaining_estimate(self, last): pass  # crontab.remaining_estimate
+""",
+    "views": """
+from leveret.celery.result import AsyncResult, GroupResult
+class Owner:
+    def _get_task_meta(self): pass  # AsyncResult._get_task_meta
+class Safe(Owner, AsyncResult):
+    def get(self): pass
+class Safer(Safe):
+    def _maybe_set_cache(self, meta): pass  # AsyncResult._maybe_set_cache
+class Several(GroupResult):
+    def _on_ready(self): pass  # ResultSet._on_ready
+AsyncResult._set_cache = print  # AsyncResult._set_cache
+""",
+}
+
+
+def test_doctor_names_each_override_that_leveret_never_calls_and_only_warns_of_those_in_libraries(tmp_path):
+    (tmp_path / "site-packages").mkdir()
+    library = "from leveret.celery import Task\nclass Named(Task):\n    def shadow_name(self, *_): pass"
+    (tmp_path / "site-packages/library.py").write_text(library)
+    ran = doctor(tmp_path, OVERRIDING, "--json")
+    assert ran.returncode == 1
+    assert_named(found_in(ran, "celery code")[1], OVERRIDING)
+    [(place, text)] = found_in(ran, "celery doubts")[1]
+    assert (place, "Task.shadow_name" in text) == ("site-packages/library.py:3", True)
+
+
+def test_each_method_of_celerys_classes_is_here_or_is_named_by_doctor():
+    program = """
+import celery.app.control, celery.result, celery.schedules
+from leveret.celery._overrides import UNCALLED
+of_objects = {"_Celery__autoset", "app", "backend", "conf", "control", "ignored", "oid"}
+for own, names in UNCALLED.items():
+    other = getattr(__import__(own.__module__.removeprefix("leveret."), fromlist=["*"]), own.__name__)
+    for kind in other.__mro__:
+        for name, value in vars(kind).items():
+            is_known = hasattr(own, name) or name in names.split() or name in of_objects or name.startswith("__")
+            assert is_known or not hasattr(value, "__get__"), (own, name)
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+@pytest.mark.parametrize(
+    "argument", ['backend="django-db", loader="shop.Loader", task_protocol=1', 'task_cls="shop.missing:Task"']
+)
+def test_doctor_goes_on_after_a_refused_argument_of_the_app(tmp_path, argument):
+    start = FILES["__init__"].replace('"shop",', f'"shop", {argument},') + 'app.conf.task_serializer = "pickle"'
+    ran = doctor(tmp_path, {"__init__": start, "tasks": "from . import app\n@app.task\ndef a(): app.connection()"})
+    said = " ".join(ran.stdout.split())
+    assert ran.returncode == 1
+    assert [text for text in ("pickle", "app.connection") if text not in said] == [], said + ran.stderr
+
+
+def test_the_remedies_for_batches_and_for_celerys_own_command_are_named(tmp_path):
+    tasks = """
+from leveret.celery import Task
+from . import app
+class Batches(Task):
+    flush_every = 10
+    def Strategy(self, task, app, consumer): pass
+@app.task(base=Batches)
+def count(requests): pass
+"""
+    assert (
+        "@app.leveret.batch_task" in doctor(tmp_path, {"__init__": FILES["__init__"], "tasks": tasks}, "--json").stdout
+    )
+    for words in (["-m", "celery", "-A", "shop", "worker"], ["-c", "import leveret.celery.__main__"]):
+        ran = subprocess.run([sys.executable, *words], cwd=tmp_path, capture_output=True, text=True, check=False)
+        assert 'watchfiles --filter python "leveret celery -A APP worker"' in ran.stderr

@@ -375,7 +375,7 @@ with pytest.raises(leveret.Unsupported, match="it may be Celery's"):
 from leveret.celery._scanning import findings
 open("views.py", "w").write("from shop import note\\ndef view(): return note.s() | note.s()")
 import views
-assert [each.partition(":")[0] for each in findings(app) if "set result_backend" in each] == ["shop.py", "views.py"]
+assert [each.partition(":")[0] for each in findings(app)[0] if "set result_backend" in each] == ["shop.py", "views.py"]
 """)
 
 
