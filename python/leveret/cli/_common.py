@@ -71,8 +71,6 @@ PUBLISH_DEADLINE = 30.0
 BATCH_BYTES = 64 << 10
 MOST_JOBS = 1_000_000_000
 MOST_THREADS = 4096
-MOST_PROCESSES = 256
-MOST_CONCURRENCY = 100_000
 
 _LONG_NAME, _BEGINNING = 36, 10
 """Characters of a worker's name in a table, and how many of them are its first ones."""

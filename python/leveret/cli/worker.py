@@ -6,13 +6,16 @@ import math
 import os
 import re
 from contextlib import ExitStack
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from leveret._base import config
 from leveret._base.config import KEYS
 from leveret.cli import _common
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 __all__ = ["HAND_OVER", "command"]
 
@@ -93,6 +96,25 @@ def _start_again(variables: list[str]) -> int:
     return code
 
 
+def _setting(name: str, text: str, **more: Any) -> Callable[[_common.F], _common.F]:
+    """Return the option of a setting, whose `Key` gives its variable, type and default. `more` goes to click."""
+    key, flag = KEYS[name], name.replace("_", "-")
+    given: dict[str, Any] = {"default": key.default, "show_default": True} if key.default else {}
+    if key.kind == "flag":
+        flag, given = f"{flag}/--no-{flag}", {"default": key.default}
+    elif key.kind == "count":
+        given["type"] = click.IntRange(int(key.low), int(key.high))
+    elif key.kind == "seconds":
+        given |= {"type": _common.Seconds(key.low, key.high), "metavar": "DURATION"}
+    elif key.kind == "size":
+        given |= {"type": _common.size(name), "default": 0, "metavar": "SIZE"}
+    elif key.kind == "choice":
+        given["type"] = _common.Word(key.choices)
+    else:
+        given["default"] = ""
+    return click.option(f"--{flag}", envvar=key.variable, help=text, **(given | more))
+
+
 @click.command("worker", cls=_Command, epilog="Example: leveret worker tasks:app --processes 4 --threads 1")
 @click.argument("targets", nargs=-1, metavar="[APP|PLUGIN]...", callback=_named_or_default)
 @_common.plain_url_option
@@ -106,33 +128,12 @@ def _start_again(variables: list[str]) -> int:
     callback=_common.names,
     help="The queues to read: a,b or repeated. Default: the queues of the tasks, and their former ones.",
 )
-@click.option(
-    "--processes",
-    type=_common.count(_common.MOST_PROCESSES),
-    default=1,
-    show_default=True,
-    envvar="LEVERET_PROCESSES",
-    help="Processes that run handlers. Each runs Python code on one core.",
-)
-@click.option(
-    "--threads",
-    type=_common.count(_common.MOST_THREADS),
-    envvar="LEVERET_THREADS",
-    help="Threads that run handlers in each process. Default: one for each core.",
-)
-@click.option(
-    "--concurrency",
-    type=_common.count(_common.MOST_CONCURRENCY),
-    default=100,
-    show_default=True,
-    envvar="LEVERET_CONCURRENCY",
-    help="Coroutines that run at the same time in each process.",
-)
-@click.option(
-    "--preload/--no-preload",
-    default=False,
-    envvar="LEVERET_PRELOAD",
-    help="Import the apps once, and fork the processes, which then share that memory. Not for apps that open "
+@_setting("processes", "Processes that run handlers. Each runs Python code on one core.")
+@_setting("threads", "Threads that run handlers in each process. Default: one for each core.")
+@_setting("concurrency", "Coroutines that run at the same time in each process.")
+@_setting(
+    "preload",
+    "Import the apps once, and fork the processes, which then share that memory. Not for apps that open "
     "connections or a GPU while they are imported.",
 )
 @click.option(
@@ -140,105 +141,36 @@ def _start_again(variables: list[str]) -> int:
     is_flag=True,
     help="Restart when source files or plugins change, for development. Needs the package watchfiles.",
 )
-@click.option(
-    "--grace",
-    type=_common.Seconds(0, 86_400),
-    default=25.0,
-    show_default=True,
-    envvar="LEVERET_GRACE",
-    metavar="DURATION",
-    help="The time that running jobs have to finish after SIGTERM or Ctrl-C.",
-)
+@_setting("grace", "The time that running jobs have to finish after SIGTERM or Ctrl-C.")
 @click.option(
     "--burst", is_flag=True, help="Exit when the queues are empty and no job runs. Sends no jobs of schedules."
 )
-@click.option(
-    "--log-level",
-    type=_common.Word(["debug", "info", "warning", "error"]),
-    default="info",
-    show_default=True,
-    envvar="LEVERET_LOG_LEVEL",
-    help="How much to log.",
-)
-@click.option(
-    "--log-format",
-    type=_common.Word(["text", "json"]),
-    default="text",
-    show_default=True,
-    envvar="LEVERET_LOG_FORMAT",
-    help="With json, each log line is a JSON object.",
-)
-@click.option(
-    "--health",
-    default="",
-    envvar="LEVERET_HEALTH",
+@_setting("log_level", "How much to log.")
+@_setting("log_format", "With json, each log line is a JSON object.")
+@_setting(
+    "health",
+    "Answer HTTP requests: /livez, /readyz if the worker reads all of its queues, and /metrics for Prometheus.",
     metavar="HOST:PORT",
-    help="Answer HTTP requests: /livez, /readyz if the worker reads all of its queues, and /metrics for Prometheus.",
 )
-@click.option(
-    "--max-retries",
-    type=click.IntRange(0, 1_000_000),
-    default=3,
-    show_default=True,
-    envvar="LEVERET_MAX_RETRIES",
-    help="How often to retry a failed job if neither the job nor its task sets a limit.",
-)
-@click.option(
-    "--max-crashes",
-    type=click.IntRange(1, 1_000_000),
-    default=3,
-    show_default=True,
-    envvar="LEVERET_MAX_CRASHES",
-    help="Crashes of its process after which a job is dead.",
-)
-@click.option(
-    "--max-jobs-per-child",
+@_setting("max_retries", "How often to retry a failed job if neither the job nor its task sets a limit.")
+@_setting("max_crashes", "Crashes of its process after which a job is dead.")
+@_setting(
+    "max_jobs_per_child",
+    "Replace a process after this number of jobs. Default: never.",
     type=click.IntRange(0),
     default=0,
-    envvar="LEVERET_MAX_JOBS_PER_CHILD",
     metavar="JOBS",
-    help="Replace a process after this number of jobs. Default: never.",
 )
-@click.option(
-    "--max-memory-per-child",
-    type=_common.size("max_memory_per_child"),
-    default=0,
-    envvar="LEVERET_MAX_MEMORY_PER_CHILD",
-    metavar="SIZE",
-    help="Replace a process that has more memory of its own: 1GiB, or a number of MiB. Default: never.",
+@_setting(
+    "max_memory_per_child",
+    "Replace a process that has more memory of its own: 1GiB, or a number of MiB. Default: never.",
 )
-@click.option(
-    "--prefetch",
-    type=click.IntRange(1, 65_535),
-    default=64,
-    show_default=True,
-    envvar="LEVERET_PREFETCH",
-    metavar="MESSAGES",
-    help="Messages of each queue that the worker receives ahead.",
+@_setting("prefetch", "Messages of each queue that the worker receives ahead.", metavar="MESSAGES")
+@_setting("max_memory", "The memory for all messages in the worker: 256MB, 1GiB. Default: 256MiB for each queue.")
+@_setting(
+    "keep_finished", "How long finished jobs keep their arguments, unless the app sets it. Default: 1d, and 0 in Redis."
 )
-@click.option(
-    "--max-memory",
-    type=_common.size("max_memory"),
-    default=0,
-    envvar="LEVERET_MAX_MEMORY",
-    metavar="SIZE",
-    help="The memory for all messages in the worker: 256MB, 1GiB. Default: 256MiB for each queue.",
-)
-@click.option(
-    "--keep-finished",
-    type=_common.Seconds(0, KEYS["keep_finished"].high),
-    envvar="LEVERET_KEEP_FINISHED",
-    metavar="DURATION",
-    help="How long finished jobs keep their arguments, unless the app sets it. Default: 1d, and 0 in Redis.",
-)
-@click.option(
-    "--pool",
-    type=_common.Word(["processes", "threads"]),
-    default="processes",
-    show_default=True,
-    envvar="LEVERET_POOL",
-    help="With threads, plugins run in the worker's own process, and a crash ends the worker.",
-)
+@_setting("pool", "With threads, plugins run in the worker's own process, and a crash ends the worker.")
 @click.option(
     "--ordered",
     "ordered",
@@ -249,12 +181,10 @@ def _start_again(variables: list[str]) -> int:
     callback=_common.names,
     help="The queue whose ordered jobs to run as well; can be repeated. Default: those of the apps' ordered tasks.",
 )
-@click.option(
-    "--default-task",
-    default="",
-    envvar="LEVERET_DEFAULT_TASK",
+@_setting(
+    "default_task",
+    'The task for JSON objects without a "task". It gets the object, or its keys if it needs two or more.',
     metavar="NAME",
-    help='The task for JSON objects without a "task". It gets the object, or its keys if it needs two or more.',
 )
 @click.option(
     "--reload-dir",
@@ -264,12 +194,7 @@ def _start_again(variables: list[str]) -> int:
     help="The directory that --reload watches; can be repeated. Default: those of the apps.",
 )
 @click.option("--describe", is_flag=True, help="Print the tasks with their signatures and exit.")
-@click.option(
-    "--schedules/--no-schedules",
-    default=True,
-    envvar="LEVERET_SCHEDULES",
-    help="Whether this worker may send the jobs of periodic tasks.",
-)
+@_setting("schedules", "Whether this worker may send the jobs of periodic tasks.")
 @click.option("--only-schedules", is_flag=True, help="Send the jobs of periodic tasks, and run no jobs.")
 @click.option("--unlimited-grace", is_flag=True, help="After SIGTERM or Ctrl-C, wait until all running jobs finish.")
 @click.option(
