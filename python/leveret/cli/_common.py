@@ -39,6 +39,7 @@ __all__ = [
     "confirm",
     "connected",
     "count",
+    "count_option",
     "emit",
     "existing_broker",
     "first_line",
@@ -48,6 +49,7 @@ __all__ = [
     "json_text",
     "limit_option",
     "names",
+    "names_option",
     "package_folder",
     "pause_text",
     "plain",
@@ -121,9 +123,14 @@ yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmati
 as_json = click.option("--json", "as_json", is_flag=True, help="Print the result as one JSON object.")
 
 
+def count_option(flag: str, text: str, *, default: int, most: int) -> Callable[[F], F]:
+    """Return an option that is a number of things, with its help text."""
+    return click.option(flag, type=count(most), default=default, show_default=True, help=text)
+
+
 def limit_option(default: int, text: str) -> Callable[[F], F]:
     """Return --limit, with its help text."""
-    return click.option("--limit", type=count(1_000_000), default=default, show_default=True, help=text)
+    return count_option("--limit", text, default=default, most=1_000_000)
 
 
 def size(name: str) -> Callable[[str | int], int]:
@@ -206,6 +213,10 @@ def names(_context: click.Context, _parameter: click.Parameter, values: Sequence
     return tuple(found)
 
 
+names_option = partial(click.option, multiple=True, callback=names, metavar="QUEUE")
+"""Makes a repeatable option that takes names, usually those of queues."""
+
+
 def url_given(url: str | None) -> str | None:
     """Return the value of --url if it is on the command line: only then does it replace an app's own URL."""
     source = click.get_current_context().get_parameter_source("url")
@@ -215,9 +226,7 @@ def url_given(url: str | None) -> str | None:
 def queue_options(function: F) -> F:
     """Add QUEUE… and --queue, which are equivalent."""
     function = click.argument("names", nargs=-1, metavar="[QUEUE]...", callback=names)(function)
-    return click.option(
-        "--queue", "queues", multiple=True, metavar="QUEUE", callback=names, help="The same as QUEUE; can be repeated."
-    )(function)
+    return names_option("--queue", "queues", help="The same as QUEUE; can be repeated.")(function)
 
 
 def package_folder() -> Path:

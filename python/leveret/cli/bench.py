@@ -21,22 +21,12 @@ PATIENCE = 3600.0
 
 @click.command("bench", epilog="Example: leveret bench --url amqp://localhost --jobs 1000000 --threads 4")
 @click.option("--url", metavar="URL", help="The broker. Default: a SQLite file in a temporary directory.")
-@click.option(
-    "--jobs", type=_common.count(_common.MOST_JOBS), default=1_000_000, show_default=True, help="The number of jobs."
-)
-@click.option(
-    "--threads", type=_common.count(_common.MOST_THREADS), default=4, show_default=True, help="The worker's threads."
-)
+@_common.count_option("--jobs", "The number of jobs.", default=1_000_000, most=_common.MOST_JOBS)
+@_common.count_option("--threads", "The worker's threads.", default=4, most=_common.MOST_THREADS)
 @click.option(
     "--results", type=click.Choice(["on", "off"]), default="off", show_default=True, help="Whether results are stored."
 )
-@click.option(
-    "--shards",
-    type=click.IntRange(1, 256),
-    default=1,
-    show_default=True,
-    help="Spread the queue over this number of the broker's queues.",
-)
+@_common.count_option("--shards", "Spread the queue over this number of the broker's queues.", default=1, most=256)
 @click.option("--python", is_flag=True, help="Measure Python handlers, coroutines, single sends and the start instead.")
 @click.option(
     "--rounds",

@@ -41,13 +41,8 @@ class _Parameter(NamedTuple):
 @click.command("check", epilog="Example: leveret check tasks:app work.so")
 @click.argument("targets", nargs=-1, required=True, metavar="APP|PLUGIN...")
 @click.option("--waiting", is_flag=True, help="Name the unfinished jobs that this code would refuse or leave behind.")
-@click.option(
-    "--queue",
-    "queues",
-    multiple=True,
-    metavar="QUEUE",
-    callback=_common.names,
-    help="With --waiting: only jobs of this queue, which workers will read; can be repeated.",
+@_common.names_option(
+    "--queue", "queues", help="With --waiting: only jobs of this queue, which workers will read; can be repeated."
 )
 @_common.plain_url_option
 @_common.as_json

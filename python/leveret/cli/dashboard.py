@@ -31,33 +31,17 @@ _PASSWORD = "LEVERET_DASHBOARD_PASSWORD"  # noqa: S105 - the name of a variable
 @click.option("--port", type=click.IntRange(0, 65_535), default=8580, show_default=True, help="0 takes a free one.")
 @click.option("--open", "open_page", is_flag=True, help="Open the page in a browser.")
 @click.option("--read-only", is_flag=True, help="Refuse all changes.")
-@click.option(
-    "--hide",
-    callback=_common.names,
-    multiple=True,
-    metavar="NAME[,NAME]...",
-    help="Hide arguments, fields in them and headers of these names.",
+@_common.names_option(
+    "--hide", metavar="NAME[,NAME]...", help="Hide arguments, fields in them and headers of these names."
 )
 @click.option("--trace-url", metavar="URL", help="Link jobs to their traces: https://jaeger/trace/{trace_id}.")
 @click.option("--user", metavar="NAME", help=f"Ask for a login. The password is in ${_PASSWORD} or --password-file.")
 @click.option("--password-file", type=click.Path(path_type=Path), help="The file whose first line is the password.")
 @click.option("--proxy-user-header", metavar="HEADER", help="Trust a proxy that names the user: X-Forwarded-User.")
-@click.option(
-    "--trusted-proxy",
-    "proxies",
-    multiple=True,
-    callback=_common.names,
-    metavar="ADDRESS",
-    help="The proxy's address. Default: this machine.",
+@_common.names_option(
+    "--trusted-proxy", "proxies", metavar="ADDRESS", help="The proxy's address. Default: this machine."
 )
-@click.option(
-    "--allow-host",
-    "hosts",
-    multiple=True,
-    callback=_common.names,
-    metavar="HOST",
-    help="Answer to this name, too: jobs.example.com.",
-)
+@_common.names_option("--allow-host", "hosts", metavar="HOST", help="Answer to this name, too: jobs.example.com.")
 @click.option(
     "--history", type=click.Path(path_type=Path), help="The file for the history. Default: in ~/.local/state."
 )

@@ -37,12 +37,8 @@ STOP_GRACE = 30.0
 
 @click.command("demo", epilog="Example: leveret demo --url amqp://localhost --jobs 100000 --threads 4")
 @click.option("--url", metavar="URL", help="The broker. Default: a SQLite file in a temporary directory.")
-@click.option(
-    "--jobs", type=_common.count(_common.MOST_JOBS), default=10_000, show_default=True, help="The number of jobs."
-)
-@click.option(
-    "--threads", type=_common.count(_common.MOST_THREADS), default=4, show_default=True, help="The worker's threads."
-)
+@_common.count_option("--jobs", "The number of jobs.", default=10_000, most=_common.MOST_JOBS)
+@_common.count_option("--threads", "The worker's threads.", default=4, most=_common.MOST_THREADS)
 @_common.as_json
 def command(url: str | None, jobs: int, threads: int, as_json: bool) -> int:
     """Send jobs from Python, run them in a C++ worker, and check every result.

@@ -24,20 +24,10 @@ _OF_OTHERS = (
 @click.command("setup", epilog="Example: leveret setup amqp://admin:password@localhost --queue mail --yes")
 @click.argument("address", required=False, metavar="[URL]")
 @_common.url_option
-@click.option(
-    "--queue",
-    "queues",
-    multiple=True,
-    metavar="QUEUE",
-    callback=_common.names,
-    help="The queue to create; can be repeated. Default: default and native.",
-)
-@click.option(
+@_common.names_option("--queue", "queues", help="The queue to create; can be repeated. Default: default and native.")
+@_common.names_option(
     "--external-queue",
     "external",
-    multiple=True,
-    metavar="QUEUE",
-    callback=_common.names,
     help="As --queue, but on RabbitMQ a program without Leveret declares the queue itself.",
 )
 @click.option(

@@ -118,14 +118,11 @@ def _setting(name: str, text: str, **more: Any) -> Callable[[_common.F], _common
 @click.command("worker", cls=_Command, epilog="Example: leveret worker tasks:app --processes 4 --threads 1")
 @click.argument("targets", nargs=-1, metavar="[APP|PLUGIN]...", callback=_named_or_default)
 @_common.plain_url_option
-@click.option(
+@_common.names_option(
     "--queue",
     "queues",
     type=_common.Names(),
-    multiple=True,
     envvar="LEVERET_QUEUE",
-    metavar="QUEUE",
-    callback=_common.names,
     help="The queues to read: a,b or repeated. Default: the queues of the tasks, and their former ones.",
 )
 @_setting("processes", "Processes that run handlers. Each runs Python code on one core.")
@@ -171,14 +168,11 @@ def _setting(name: str, text: str, **more: Any) -> Callable[[_common.F], _common
     "keep_finished", "How long finished jobs keep their arguments, unless the app sets it. Default: 1d, and 0 in Redis."
 )
 @_setting("pool", "With threads, plugins run in the worker's own process, and a crash ends the worker.")
-@click.option(
+@_common.names_option(
     "--ordered",
     "ordered",
     type=_common.Names(),
-    multiple=True,
     envvar="LEVERET_ORDERED",
-    metavar="QUEUE",
-    callback=_common.names,
     help="The queue whose ordered jobs to run as well; can be repeated. Default: those of the apps' ordered tasks.",
 )
 @_setting(
