@@ -79,10 +79,7 @@ class _AsyncPsycopg(_Psycopg):
     is_async = True
     begin = "send inside `async with connection.transaction():`"
 
-    def run(self, sql: str, parameters: Sequence[str]) -> Any:
-        return self._run(sql, parameters)
-
-    async def _run(self, sql: str, parameters: Sequence[str]) -> Any:
+    async def run(self, sql: str, parameters: Sequence[str]) -> Any:
         async with self.cursor("AsyncCursor") as cursor:
             await cursor.execute(_with_percent(sql), parameters)
             return (await cursor.fetchone())[0]

@@ -41,11 +41,7 @@ def main() -> int:
     arguments = parser.parse_args()
     stopping = threading.Event()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the worker handles Ctrl-C
-
-    def stop(*_: object) -> None:
-        stopping.set()
-
-    signal.signal(signal.SIGTERM, stop)
+    signal.signal(signal.SIGTERM, lambda _number, _frame: stopping.set())
     threading.Thread(target=_follow_worker, args=(stopping,), daemon=True).start()
     return _keep(arguments, stopping)
 

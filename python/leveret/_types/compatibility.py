@@ -52,12 +52,9 @@ class _Parser:
         """Parse alternatives: "A, B or C". In lists and structures, commas separate entries instead."""
         start = self.at
         found = [self.one()]
-        while True:
-            if self.peek() == "or" or (commas and self.peek() == "," and self.peek(1) not in {"", "]", "}"}):
-                self.next()
-                found.append(self.one())
-            else:
-                break
+        while self.peek() == "or" or (commas and self.peek() == "," and self.peek(1) not in {"", "]", "}"}):
+            self.next()
+            found.append(self.one())
         text = " ".join(self.tokens[start : self.at])
         return found[0] if len(found) == 1 else _Type("union", text, tuple(found))
 

@@ -6,6 +6,7 @@ import math
 import os
 import resource
 import subprocess
+from contextlib import suppress
 from pathlib import Path
 
 from leveret import _core
@@ -83,10 +84,8 @@ def _name(own: Path, controller: str = "") -> str:
 def _values(groups: list[Path], name: str) -> list[str]:
     found: list[str] = []
     for group in groups:
-        try:
+        with suppress(OSError):  # the root has no limits, and a container may not be shown them
             found.append((group / name).read_text(encoding="ascii").strip())
-        except OSError:  # the root has no limits, and a container may not be shown them
-            continue
     return found
 
 
