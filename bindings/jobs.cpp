@@ -94,7 +94,7 @@ std::vector<std::string_view> job_states(const client_handle& self, const std::v
 
 nb::tuple snapshot(const client_handle& self) {
   core::message_search search;
-  search.jobs = {"task"};  // each job's line has this JSON string
+  search.jobs = {core::kEveryJob};
   search.seek = true;
   const core::found_messages found = without_gil(self, [&](core::client& c) { return c.find_message(search); });
   nb::list messages;

@@ -98,23 +98,22 @@ TEST_P(finding, one_call_finds_messages_in_every_queue_and_state) {
 TEST_P(finding, a_job_is_sought_in_bodies_only_on_request) {
   side s(broker());
   const std::string job = fresh_job();
-  const message moved = make_message(declared(s, "first"), R"({"id":")" + job + "\"}\n");
-  const message mention = delayed(declared(s, "second"), R"({"args":[")" + job + "\"]}\n");
-  s.must_publish({moved, mention, make_message(moved.queue, R"({"id":")" + job + "0\"}\n")});
+  const auto line = [](const std::string& id) { return R"({"id":")" + id + R"(","task":"t"})" + '\n'; };
+  const message moved = make_message(declared(s, "first"), line(job));
+  s.must_publish({moved, make_message(moved.queue, line(job + "0"))});
   EXPECT_EQ(states_of(find(s, {{job}})), states{});
   const found_messages found = find(s, {{fresh_job(), job}, {}, true});
-  EXPECT_EQ(states_of(found), (states{{moved.id, message_state::ready}, {mention.id, message_state::delayed}}));
+  EXPECT_EQ(states_of(found), (states{{moved.id, message_state::ready}}));
   EXPECT_FALSE(found.more);
 }
 
 TEST_P(finding, a_search_that_is_cut_short_says_so) {
   side s(broker());
   const std::string queue = declared(s);
-  const std::string job = fresh_job();
-  s.must_publish({make_message(queue, '"' + job + "\"\n")});
+  s.must_publish({make_message(queue, "{\"task\":\"t\"}\n")});
   s.must_publish(make_messages(queue, core::kSoughtMessages));
-  const found_messages found = find(s, {{job}, {}, true});
-  EXPECT_EQ(found.more, found.messages.empty());
+  const found_messages found = find(s, {{core::kEveryJob}, {}, true});
+  EXPECT_TRUE(found.more || !found.messages.empty());
 }
 
 TEST_P(finding, dead_records_and_cancellations_are_found_without_their_queue) {

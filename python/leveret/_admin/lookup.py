@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 __all__ = ["CUT_SHORT", "Details", "Found", "cancel", "final_state", "find_job", "has_place", "hook_errors", "look_up"]
 
-CUT_SHORT = "only 10,000 messages are searched for a job that has left its message, so try leveret jobs list --task"
+CUT_SHORT = "only 10,000 messages are searched beyond the index of ids, so run leveret setup or try jobs list --task"
 
 
 class Found(NamedTuple):

@@ -45,11 +45,14 @@ struct message_page {
 struct message_search {
   std::vector<std::string> jobs = {};  ///< their parked messages, dead records and cancellations
   std::vector<std::string> message_ids = {};
-  /// Also the messages whose bodies have one of `jobs` as a JSON string. This reads the running messages, the delayed
-  /// ones and the newest ones, each up to kSoughtMessages and kSoughtBytes.
+  /// Also the messages with a line whose `id` is one of `jobs`, unless that id names the message, and perhaps others.
+  /// A database has an index for this. Where that is incomplete, it reads the running messages, the delayed ones and
+  /// the newest ones, each up to kSoughtMessages and kSoughtBytes.
   bool seek = false;
   bool counts = false;  ///< as in `browse_query`
 };
+/// As the only one of `message_search::jobs`, it makes `seek` read all messages. Each job's line has this JSON string.
+inline constexpr const char* kEveryJob = "task";
 inline constexpr std::int64_t kSoughtMessages = 10'000;
 inline constexpr std::int64_t kSoughtBytes = 64 << 20;
 

@@ -5,7 +5,6 @@ import itertools
 import json
 import sqlite3
 import threading
-import uuid
 
 import leveret
 import pytest
@@ -191,20 +190,6 @@ def test_a_job_of_another_program_is_found_by_its_own_id(site, escape):
     line = json.dumps({"task": "note", "id": 'Grüße "17"', "retry_count": 0}, ensure_ascii=escape)
     client(site).send_line(f"{line}\n".encode(), _core.Envelope("default", want_results=False))
     assert find_job(client(site), 'Grüße "17"').job.state == "queued"
-
-
-def test_behind_too_many_messages_a_job_is_pending_and_not_unknown(app):
-    @app.task(ignore_result=True, max_retries=1)
-    def later() -> None:
-        raise leveret.RetryAfter(HOUR)
-
-    job = later.send()
-    work(app)
-    client(app).end_delay("default", client(app).look_up(job.id).message["id"])
-    app.task(name="large")(lambda _: None).send_many(("x" * 1_000_000,) for _ in range(75))
-    assert state(app, job.id) == "pending"
-    assert "only 10,000 messages are searched" in why(client(app), job.id)
-    assert app.find_job(uuid.uuid4()) is None
 
 
 @pytest.mark.long("waits for two reports of a worker")

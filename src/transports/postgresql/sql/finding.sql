@@ -1,15 +1,58 @@
 R"sql(
 -- Finds jobs in all queues, and ends jobs that wait.
 
--- The messages that contain one of `texts`: see message_search::seek. `more`: not all were read.
-CREATE OR REPLACE FUNCTION seek_jobs(texts bytea[], OUT msgs bigint[], OUT more boolean) LANGUAGE plpgsql STABLE AS $$
+-- The keys of a message in the index of job ids: see docs/adr/0082-an-index-of-job-ids.md. A key is the start of a
+-- string behind "id", which may also be in an argument. Ids that name the message have none. The empty key stands for
+-- many strings that do not look like Leveret's ids. Stored indexes depend on this function, so it must not change.
+CREATE OR REPLACE FUNCTION id_keys(message_id bytea, data bytea) RETURNS bytea[] LANGUAGE plpgsql IMMUTABLE STRICT AS $$
+DECLARE
+  step CONSTANT int := 1 << 20;
+  own text := '"id":"' || encode(message_id, 'escape') || '/';
+  whole bytea := data || '';
+  ids text[] := '{}';
+BEGIN
+  -- In slices that overlap, because the text of a large value would be too large.
+  FOR at IN 1..length(whole) BY step LOOP
+    ids := ids || ARRAY(
+      SELECT split_part(rest, '"', 2)
+      FROM string_to_table(replace(encode(substr(whole, at, step + 4096), 'escape'), own, ''), '"id"') rest
+      WHERE btrim(split_part(rest, '"', 1), ' ' || chr(9) || chr(13)) = ':');
+  END LOOP;
+  RETURN ARRAY(
+    SELECT DISTINCT CASE WHEN cardinality(ids) <= 16 OR rtrim(id, '0123456789') LIKE '%/'
+                         THEN substr(decode(id, 'escape'), 1, 300) ELSE '' END
+    FROM unnest(ids) id);
+END $$;
+
+-- As the functions of mending.sql. Sends wait while the index is built, so a large table gets it only on request.
+CREATE OR REPLACE FUNCTION mend_id_index(mends boolean, at_any_size boolean) RETURNS SETOF text LANGUAGE plpgsql AS $$
+BEGIN
+  IF to_regclass('body_by_job_id') IS NULL AND (at_any_size OR pg_table_size('body') <= 64 << 20) THEN
+    RETURN NEXT 'it lacks the index on the ids of jobs';
+    IF mends THEN
+      CREATE INDEX body_by_job_id ON body USING gin (id_keys(id, data)) WITH (fastupdate = off)
+      WHERE position('"id"'::bytea IN data) > 0;
+    END IF;
+  END IF;
+END $$;
+PERFORM mend_id_index(true, false);
+
+-- The messages that contain one of `texts`: see message_search::seek and kEveryJob. `more`: not all were read.
+CREATE OR REPLACE FUNCTION seek_jobs(texts bytea[], OUT msgs bigint[], OUT more boolean)
+LANGUAGE plpgsql STABLE SET enable_bitmapscan = on AS $$
 DECLARE
   most CONSTANT bigint := 10000;
+  reads_all boolean := texts = ARRAY['"task"'::bytea] OR to_regclass('body_by_job_id') IS NULL;
+  keys bytea[] := ARRAY(
+    SELECT unnest(id_keys(' ', '"id":'::bytea || t)) FROM unnest(texts) t
+    UNION SELECT '' FROM unnest(texts) t WHERE encode(t, 'escape') !~ '^"[^"]*/[0-9]*"');
 BEGIN
   WITH candidate AS (
-    (SELECT 1 AS part, msg, bytes FROM leased LIMIT most + 1)
-    UNION ALL (SELECT 2, msg, bytes FROM delayed ORDER BY due, msg LIMIT most + 1)
-    UNION ALL (SELECT 3, msg, octet_length(data) FROM body ORDER BY msg DESC LIMIT most + 1)
+    (SELECT 1 AS part, msg, bytes FROM leased WHERE reads_all LIMIT most + 1)
+    UNION ALL (SELECT 2, msg, bytes FROM delayed WHERE reads_all ORDER BY due, msg LIMIT most + 1)
+    UNION ALL (SELECT 3, msg, octet_length(data) FROM body WHERE reads_all ORDER BY msg DESC LIMIT most + 1)
+    UNION ALL (SELECT 3, msg, octet_length(data) FROM body
+               WHERE NOT reads_all AND position('"id"'::bytea IN data) > 0 AND id_keys(id, data) && keys LIMIT most + 1)
   ), summed AS (
     SELECT part, msg, row_number() OVER in_part <= most AND sum(bytes) OVER in_part - bytes <= 64 << 20 AS fits
     FROM (SELECT *, row_number() OVER () AS nth FROM candidate) numbered WINDOW in_part AS (PARTITION BY part ORDER BY nth))

@@ -107,6 +107,7 @@ BEGIN
   RETURN QUERY SELECT mend_sequences(mends);
   RETURN QUERY SELECT mend_keys(mends);
   RETURN QUERY SELECT mend_indexes(mends);
+  RETURN QUERY SELECT mend_id_index(mends, mends);
   RETURN QUERY SELECT mend_rows(mends);
 END $$;
 

@@ -20,6 +20,7 @@
 #include "transports/sqlite/file/database.hpp"
 #include "transports/sqlite/file/location.hpp"
 #include "transports/sqlite/store/gates.hpp"
+#include "transports/sqlite/store/job_index.hpp"
 #include "transports/transport.hpp"
 
 namespace leveret::core::sqlite {
@@ -190,6 +191,7 @@ class store {
   [[nodiscard]] std::string exchange(const exchanged_value& what, unix_ms now);
 
   [[nodiscard]] gate_store& gates() noexcept { return gates_; }
+  [[nodiscard]] job_index& index() noexcept { return index_; }
 
   // Facts and leaders (store_facts.cpp).
   void set_facts(const std::vector<fact>& changes);
@@ -338,6 +340,7 @@ class store {
   statement set_fact_, has_fact_, facts_after_, last_fact_, forgotten_fact_, removed_fact_, forget_facts_;
   statement leader_, set_leader_, drop_leader_;
   gate_store gates_{*this};
+  job_index index_{db_};
 };
 
 /// A read transaction: all queries see the same state of the file.

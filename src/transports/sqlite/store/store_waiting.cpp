@@ -17,13 +17,14 @@ bool store::seek(const std::vector<std::string>& jobs, std::set<message_key>& fo
   statement text(db_, "SELECT data FROM body WHERE msg = ?1");
   std::unordered_set<message_key> seen;
   // Returns whether it has stopped before the end.
-  const auto read = [&](const char* select) {
-    statement all(db_, select);
+  const auto read = [&](const std::string& select) {
+    statement all(db_, select.c_str());
     std::int64_t count = 0;
     std::int64_t bytes = 0;
     for (rows r = all.query(); r.next();) {
-      if (!seen.insert(r.integer(0)).second) continue;
+      if (seen.count(r.integer(0)) != 0) continue;
       if (++count > kSoughtMessages || bytes > kSoughtBytes) return true;
+      seen.insert(r.integer(0));
       rows one = text.query(r.integer(0));
       const std::string_view data = one.next() ? one.blob(0) : std::string_view();
       bytes += static_cast<std::int64_t>(data.size());
@@ -35,9 +36,12 @@ bool store::seek(const std::vector<std::string>& jobs, std::set<message_key>& fo
     }
     return false;
   };
+  const message_key indexed = jobs == std::vector<std::string>{kEveryJob} ? 0 : index_.find(jobs, found);
+  const std::string newest = "SELECT msg FROM body WHERE msg > " + std::to_string(indexed) + " ORDER BY msg DESC";
+  if (indexed != 0 && !read(newest)) return false;
   static_cast<void>(read("SELECT msg FROM leased"));
   static_cast<void>(read("SELECT msg FROM delayed ORDER BY due"));
-  return read("SELECT msg FROM body ORDER BY msg DESC");
+  return read(newest);
 }
 
 found_messages store::find_message(const message_search& search, const seat& here, unix_ms now) {

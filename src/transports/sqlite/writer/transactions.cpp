@@ -58,6 +58,7 @@ void transactions::tick(steady::time_point now) {
   next_trim_look_ = now + kTrimLook;
   trim_ = file_.db.results_to_trim(file_.events.wall());
   trim_gates_ = file_.db.gates().has_expired_rows(file_.events.wall());
+  file_.db.index().check();
 }
 
 transactions::steady::time_point transactions::acks_due() const {
@@ -75,6 +76,7 @@ bool transactions::acks_are_due() const {
 bool transactions::is_needed() {
   if (!writes_.empty()) return true;
   if (file_.status.is_paused()) return false;
+  if (file_.db.index().is_due()) return true;
   return trim_ || trim_gates_ || held_.needs_transaction() || owner_.needs_transaction() || subs_.needs_transaction();
 }
 
@@ -204,6 +206,7 @@ void transactions::run_steps() {
   held_.give_back();
   if (trim_) trim_ = file_.db.trim_results(file_.events.wall(), kTrimAtOnce);
   if (trim_gates_ || file_.db.gates().were_changed()) trim_gates_ = file_.db.gates().trim(file_.events.wall());
+  file_.db.index().step(bytes);
   owner_.step();
   subs_.move_due();
   subs_.note_rings(file_.db.rings());
