@@ -33,6 +33,12 @@ std::vector<queue_stats> read_stats(session& db, const std::string& queue, std::
   return all;
 }
 
+bool is_capped(std::optional<std::uint64_t> count) { return count > kCountedExactly; }
+
+bool is_large(const queue_stats& s) {
+  return is_capped(s.ready) || is_capped(s.delayed) || is_capped(s.parked) || is_capped(s.dead);
+}
+
 /// Removes a number from the start of a cursor.
 std::int64_t take_number(std::string_view& rest, const std::string& cursor, const std::string& doing) {
   const std::string_view digits = rest.substr(0, rest.find('/'));
@@ -189,18 +195,27 @@ void queue_counter::stats(requests& server, const std::string& queue, transport:
   const std::string doing = "look at \"" + queue + "\"";
   server.ask<std::vector<queue_stats>>(doing, std::move(then), [this, &server, queue, doing](session& db) {
     if (!queue.empty()) need_queue(db, queue, doing, server.at());
-    std::vector<queue_stats> all = read_stats(db, queue, rows_for(kCountedExactly));
-    for (queue_stats& each : all) complete(each, db, server.events());
+    const time_point began = server.events().now();
+    const auto is_valid = [&](const auto& each) {
+      return (queue.empty() || each.first == queue) && began < each.second.valid_until;
+    };
+    const bool counts_all = std::none_of(large_.begin(), large_.end(), is_valid);
+    std::vector<queue_stats> all = read_stats(db, queue, counts_all ? INT64_MAX : rows_for(kCountedExactly));
+    const time_point valid_until = began + (kCountLasts + 1) * (server.events().now() - began);
+    for (queue_stats& each : all) {
+      if (!is_large(each)) {
+        large_.erase(each.queue);
+      } else if (counts_all) {
+        large_[each.queue] = {each, valid_until};
+      } else {
+        complete(each, db, server.events());
+      }
+    }
     return all;
   });
 }
 
 void queue_counter::complete(queue_stats& capped, session& db, loop& clock) {
-  const auto is_capped = [](std::optional<std::uint64_t> count) { return count > kCountedExactly; };
-  if (!is_capped(capped.ready) && !is_capped(capped.delayed) && !is_capped(capped.parked) && !is_capped(capped.dead)) {
-    large_.erase(capped.queue);
-    return;
-  }
   counted& last = large_[capped.queue];
   const time_point now = clock.now();
   if (now >= last.valid_until) {
