@@ -37,8 +37,12 @@ std::optional<nb::bytes> keep_entry(const client_handle& self, const std::string
 }
 
 nb::list read_gates(const client_handle& self, std::vector<std::string> names, std::vector<std::string> jobs,
-                    std::string prefix, std::string after, std::size_t limit, std::size_t holders) {
-  const core::gate_query query{std::move(names), std::move(jobs), std::move(prefix), std::move(after), limit, holders};
+                    std::string prefix, std::string after, std::size_t limit, std::size_t holders,
+                    std::string_view choice) {
+  core::gate_query query{std::move(names), std::move(jobs), std::move(prefix), std::move(after), limit, holders};
+  if (choice == "in_use") query.choice = core::gate_choice::in_use;
+  if (choice == "waiting") query.choice = core::gate_choice::waiting;
+  if (choice == "longest_wait") query.choice = core::gate_choice::longest_wait;
   nb::list out;
   for (const core::gate_info& g : without_gil(self, [&](core::client& c) { return c.read_gates(query); })) {
     nb::list held;
@@ -46,7 +50,8 @@ nb::list read_gates(const client_handle& self, std::vector<std::string> names, s
       held.append(struct_class("Holder")(lossy_text(h.ticket), lossy_text(h.job), lossy_text(h.queue), h.since));
     }
     out.append(struct_class("Gate")(lossy_text(g.gate), lossy_text(g.job), lossy_text(g.owner), g.entries, g.failed,
-                                    g.sealed, g.most, g.held, g.waiting, held, g.waiting_since));
+                                    g.sealed, g.most, g.held, g.waiting, held, g.waiting_since, g.running, g.planned,
+                                    g.planned_since));
   }
   return out;
 }
@@ -127,11 +132,11 @@ void init_gates(nb::module_& m, nb::class_<client_handle>& client) {
            "failed entry can be replaced.")
       .def(
           "read_gates", &read_gates, nb::arg("names") = names(), nb::arg("jobs") = names(), nb::arg("prefix") = "",
-          nb::arg("after") = "", nb::arg("limit") = 1000, nb::arg("holders") = 0,
+          nb::arg("after") = "", nb::arg("limit") = 1000, nb::arg("holders") = 0, nb::arg("choice") = "all",
           nb::sig("def read_gates(self, names: collections.abc.Sequence[str] = (), "
                   "jobs: collections.abc.Sequence[str] = (), prefix: str = \"\", after: str = \"\", limit: int = 1000, "
-                  "holders: int = 0) -> list[leveret._structs.Gate]"),
-          "Returns gates, sorted by name.")
+                  "holders: int = 0, choice: str = \"all\") -> list[leveret._structs.Gate]"),
+          "Returns gates, sorted by name. `choice` is the name of a gate_choice.")
       .def(
           "read_entries", &read_entries, nb::arg("gate"), nb::arg("keys") = names(), nb::arg("first") = "",
           nb::arg("limit") = 1000,

@@ -159,6 +159,9 @@ class Gate(NamedTuple):
     waiting: int = 0
     holders: Sequence[Holder] = ()
     waiting_since: int = 0
+    running: int = 0
+    planned: int = 0
+    planned_since: int = 0
 
 
 class Server(NamedTuple):

@@ -54,6 +54,14 @@ std::string catch_gate(std::string_view steps) {
   return with_prefix("catch ", steps.substr(std::min(kStepsGate.size(), steps.size())));
 }
 
+void add_longest_wait(std::vector<gate_info>& limits, std::string_view gate, unix_ms since) {
+  if (since == 0) return;
+  const std::string_view limit = gate.substr(0, gate.find('\t') + 1);
+  if (limits.empty() || limits.back().gate != limit) limits.emplace_back().gate = limit;
+  unix_ms& oldest = limits.back().waiting_since;
+  if (oldest == 0 || since < oldest) oldest = since;
+}
+
 std::map<std::string, job_gates> last_gates(const std::vector<gate_info>& gates) {
   std::map<std::string, job_gates> last;
   for (const gate_info& each : gates) {

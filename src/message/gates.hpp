@@ -223,6 +223,16 @@ struct gate_answer {
 
 // ---- reading ----
 
+/// Which of the gates with a prefix are meant. A PostgreSQL schema of an earlier release may answer with others too.
+enum class gate_choice : std::uint8_t {
+  all,
+  in_use,   ///< a permit is held, or a message waits for one
+  waiting,  ///< a message waits for a permit, or for the end of its permit's rest
+  /// Instead of a page, an entry for each limit with such messages. It has only `gate`, which ends after the first
+  /// tab, and `waiting_since`, which is that of the oldest message of all those gates.
+  longest_wait
+};
+
 /// Asks for the gates with these names, for those of these jobs, or for a page of those whose names have a prefix.
 struct gate_query {
   std::vector<std::string> names = {};
@@ -231,6 +241,7 @@ struct gate_query {
   std::string after = {};  ///< with `prefix`: the last name of the previous page
   std::size_t limit = 1000;
   std::size_t holders = 0;  ///< how many to list of each gate
+  gate_choice choice = gate_choice::all;
 };
 
 struct permit_holder {
@@ -252,7 +263,15 @@ struct gate_info {
   std::uint64_t waiting = 0;           ///< messages that wait for a permit, and have none
   std::vector<permit_holder> holders;  ///< by `since`, then by ticket
   unix_ms waiting_since = 0;           ///< the time in the id of the oldest of the `waiting` messages; 0: unknown
+  // Set if the query asks for holders:
+  std::uint64_t running = 0;  ///< holders whose permits have begun
+  std::uint64_t planned = 0;  ///< holders whose messages wait for the end of a rest
+  unix_ms planned_since = 0;  ///< the time in the id of the first of these to leave; 0: unknown
 };
+
+/// Builds the answer for gate_choice::longest_wait. Gates must come in the order of their names. Ignores a `since` of
+/// 0.
+void add_longest_wait(std::vector<gate_info>& limits, std::string_view gate, unix_ms since);
 
 /// What the gates of a job say about it.
 struct job_gates {

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from leveret._admin.search import Search
 from leveret._base.clock import now
-from leveret._base.job_ids import made_at, shown_id
+from leveret._base.job_ids import shown_id
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from leveret._core import Client
-    from leveret._structs import Gate, Holder
+    from leveret._structs import Gate
 
 __all__ = [
     "LIMIT",
@@ -85,7 +85,7 @@ class Key(NamedTuple):
     @property
     def waited(self) -> float:
         """The seconds since then, or 0."""
-        return max(0, now() - self.waiting_since) / 1000 if self.waiting_since else 0.0
+        return _seconds_since(self.waiting_since)
 
     def as_json(self) -> dict[str, Any]:
         """Return it as `leveret limits --json` prints it."""
@@ -111,13 +111,13 @@ def span(seconds: float) -> str:
 
 def key_at(client: Client, gate: str, holders: int = _HOLDERS) -> Key | None:
     """Return the key of a gate; None if it is not in use."""
-    return next((_read(client, each) for each in client.read_gates([gate], holders=holders)), None)
+    return next(map(_read, client.read_gates([gate], holders=holders)), None)
 
 
 def keys(client: Client, name: str | None = None, key: str | None = None, holders: int = 1) -> Iterator[Key]:
-    """Yield the keys of all limits page by page, or only those with a limit's name or with a value."""
+    """Yield the keys that are in use page by page: of all limits, or with a limit's name or with a value."""
     for limit in _limits(client, name):
-        yield from _keys(client, limit, key, holders, _PAGE)
+        yield from _keys(client, limit, key, holders, _PAGE, "in_use")
 
 
 def all_limits(client: Client, name: str | None) -> Iterator[LimitInfo]:
@@ -127,10 +127,14 @@ def all_limits(client: Client, name: str | None) -> Iterator[LimitInfo]:
 
 def longest_waits(client: Client) -> dict[str, float]:
     """Return by the name of each limit in use how many seconds its oldest parked job has waited, over all keys."""
-    longest: dict[str, float] = {}
-    for key in keys(client):
-        longest[key.info.name] = max(longest.get(key.info.name, 0.0), key.waited)
-    return longest
+    since = {limit.partition("\t")[0]: 0 for limit in _limits(client, None)}
+    for limit in client.read_gates(prefix=LIMIT, choice="longest_wait") if since else ():
+        since[limit.name.removesuffix("\t")] = limit.waiting_since
+    return {name.removeprefix(LIMIT): _seconds_since(at) for name, at in since.items()}
+
+
+def _seconds_since(time: int | None) -> float:
+    return max(0, now() - time) / 1000 if time else 0.0
 
 
 def find_limits(  # noqa: PLR0913 - each is named at the call
@@ -144,14 +148,15 @@ def find_limits(  # noqa: PLR0913 - each is named at the call
         key: Only this key.
         waiting: Only keys for which jobs wait.
         most: How many keys of each limit.
-        patience: The search in a limit ends when it has found nothing for so many seconds.
+        patience: The search in a limit ends when it has found nothing for so many seconds. Only a PostgreSQL
+            schema of an earlier release needs a search.
     """
     found: list[Key] = []
     left_out: list[LeftOut] = []
-    page = _PAGE if waiting else min(most + 1, _PAGE)
+    page, choice = min(most + 1, _PAGE), "waiting" if waiting else "in_use"
     for limit in (limit for name in dict.fromkeys(names) or [None] for limit in _limits(client, name)):
         search, room = Search(patience), most
-        for looked_at, each in enumerate(_keys(client, limit, key, _HOLDERS, page)):
+        for looked_at, each in enumerate(_keys(client, limit, key, _HOLDERS, page, choice)):
             fits = each.info.waiting or (each.info.running and not waiting)
             if (room == 0) if fits else search.over:
                 left_out.append(LeftOut(each.info.name, "limit" if fits else "time", looked_at))
@@ -173,48 +178,31 @@ def _limits(client: Client, name: str | None) -> Iterator[str]:
         after = f"{limit}\n"  # behind all of its keys
 
 
-def _keys(client: Client, limit: str, key: str | None, holders: int, page: int) -> Iterator[Key]:
+def _keys(client: Client, limit: str, key: str | None, holders: int, page: int, choice: str) -> Iterator[Key]:  # noqa: PLR0913, PLR0917 - two callers
     if key is not None:
         yield from filter(None, [key_at(client, limit + key, holders)])
         return
     after = ""
-    while gates := client.read_gates(prefix=limit, after=after, limit=page, holders=holders):
-        yield from (_read(client, gate) for gate in gates)
-        after = gates[-1].name
-        page = _PAGE
+    while True:
+        gates = client.read_gates(prefix=limit, after=after, limit=page, holders=holders, choice=choice)
+        yield from map(_read, gates)
+        if len(gates) < page:
+            return
+        after, page = gates[-1].name, _PAGE
 
 
-def _read(client: Client, gate: Gate) -> Key:
+def _read(gate: Gate) -> Key:
     name, per, by, key = gate.name.removeprefix(LIMIT).rsplit("\t", 3)
     by, _, cost = by.partition(" cost=")
     permits = [Permit(gate.name, *holder) for holder in gate.holders]
-    if cost and gate.held:  # it counts costs, so only the holders tell the number of jobs
-        gate = next(iter(client.read_gates([gate.name], holders=gate.held)), gate)
-        gate = gate._replace(held=len(gate.holders))
-    planned, first = _planned(client, gate) if int(per) else (0, None)
-    since = (_parked_since(client, first) if first else 0) or gate.waiting_since
+    since = min(filter(None, [gate.planned_since, gate.waiting_since]), default=None)
     info = LimitInfo(
         name,
         None if gate.most == _NO_LIMIT else gate.most,
         int(per) / 1000 or None,
         by or None,
         key if by else None,
-        gate.held - planned,
-        gate.waiting + planned,
+        gate.running,
+        gate.waiting + gate.planned,
     )
-    return Key(info, permits, "end" if per == _UNTIL_END else None, since or None, cost or None)
-
-
-def _planned(client: Client, gate: Gate) -> tuple[int, Holder | None]:
-    """Return how many permits of a rate begin later, and the first of them."""
-    at, holders = now(), gate.holders
-    if len(holders) < gate.held and all(each.since <= at for each in holders):
-        holders = [holder for each in client.read_gates([gate.name], holders=gate.held) for holder in each.holders]
-    later = [each for each in holders if each.since > at]
-    return gate.held - (len(holders) - len(later)), next(iter(later), None)
-
-
-def _parked_since(client: Client, holder: Holder) -> int:
-    """Return when a job was parked, which is when its message got its id. 0 if it is not parked any more."""
-    found, _ = client.browse("", "parked", holder.job, "", 1, counts=False)
-    return made_at(found[0]["id"]) if found else 0
+    return Key(info, permits, "end" if per == _UNTIL_END else None, since, cost or None)

@@ -286,7 +286,15 @@ std::uint64_t count_before(const gate& g, std::uint64_t number) {
                                     std::distance(later, g.ahead.end()));
 }
 
-gate_info info_of(const gates& all, const std::string& name, const gate& g, std::size_t holders) {
+/// The time in the id of the holder's message, if that is parked at this gate. Otherwise 0.
+unix_ms parked_since(const gates& all, const std::string& name, const permit_holder& holder) {
+  for (const std::uint64_t number : all_with(all.parked_by_job, holder.job)) {
+    if (const parked_job& p = all.parked.at(number); p.until.gate == name) return time_of(p.place->second->msg.id);
+  }
+  return 0;
+}
+
+gate_info info_of(const gates& all, const std::string& name, const gate& g, std::size_t holders, unix_ms now) {
   gate_info info{name,
                  g.job,
                  g.owner,
@@ -302,6 +310,10 @@ gate_info info_of(const gates& all, const std::string& name, const gate& g, std:
   for (const auto& [ticket, permit] : g.held) info.holders.push_back(permit.holder);
   std::stable_sort(info.holders.begin(), info.holders.end(),
                    [](const permit_holder& a, const permit_holder& b) { return a.since < b.since; });
+  for (const permit_holder& each : info.holders) {
+    ++(each.since > now ? info.planned : info.running);
+    if (each.since > now && info.planned == 1) info.planned_since = parked_since(all, name, each);
+  }
   info.holders.resize(std::min(info.holders.size(), holders));
   return info;
 }
@@ -348,15 +360,22 @@ std::vector<gate_info> read_gates(broker& b, const gate_query& query, unix_ms no
   for (const std::string& job : query.jobs) {
     for (std::string& name : all_with(all.by_job, job)) names.insert(std::move(name));
   }
+  std::vector<gate_info> found;
   if (!query.prefix.empty()) {
     auto at = query.after < query.prefix ? all.by_name.lower_bound(query.prefix) : all.by_name.upper_bound(query.after);
     for (; at != all.by_name.end() && at->first.rfind(query.prefix, 0) == 0 && names.size() < query.limit; ++at) {
-      names.insert(at->first);
+      const gate_info g = info_of(all, at->first, at->second, query.choice == gate_choice::all ? 0 : 1, now);
+      const std::uint64_t jobs = g.waiting + g.planned + (query.choice == gate_choice::in_use ? g.running : 0);
+      if (query.choice == gate_choice::longest_wait) {
+        add_longest_wait(found, g.gate, g.waiting_since);
+        add_longest_wait(found, g.gate, g.planned_since);
+      } else if (query.choice == gate_choice::all || jobs > 0) {
+        names.insert(at->first);
+      }
     }
   }
-  std::vector<gate_info> found;
   for (const std::string& name : names) {
-    if (const gate* const g = find_gate(all, name)) found.push_back(info_of(all, name, *g, query.holders));
+    if (const gate* const g = find_gate(all, name)) found.push_back(info_of(all, name, *g, query.holders, now));
   }
   return found;
 }

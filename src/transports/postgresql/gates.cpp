@@ -1,5 +1,6 @@
 #include "transports/postgresql/gates.hpp"
 
+#include <algorithm>
 #include <chrono>
 #include <leveret/error.hpp>
 #include <memory>
@@ -11,6 +12,7 @@
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "transports/postgresql/client/gate_rows.hpp"
+#include "transports/postgresql/client/libpq.hpp"
 #include "transports/postgresql/client/message_rows.hpp"
 #include "transports/replayed.hpp"
 
@@ -94,6 +96,66 @@ gate_answer answer_to(const gate_changes& changes, session& db, const rows& foun
   return answer;
 }
 
+/// Calls `function`, which has the parameters of v1_gates.
+statement gates_statement(const char* function, const gate_query& q) {
+  return {function,
+          {array(q.names), array(q.jobs), q.prefix, q.after, as_bigint(q.limit), as_bigint(q.holders)},
+          statement::effect::reads,
+          true};
+}
+
+/// Reads the rows of v1_gates, or of a function that has further columns.
+std::vector<gate_info> gates_of(const rows& found) {
+  const int columns = pq().column_count(found.result());
+  std::vector<gate_info> gates;
+  for (const row& each : found) {
+    if (gates.empty() || gates.back().gate != each.view(0)) {
+      gates.push_back({each.text(0),
+                       each.text(1),
+                       each.text(2),
+                       each.count(3),
+                       each.count(4),
+                       each.flag(5),
+                       static_cast<std::uint32_t>(each.count(6)),
+                       each.count(7),
+                       each.count(8),
+                       {},
+                       columns > 13 ? time_of(each.view(13)) : 0,
+                       columns > 15 ? each.count(15) : 0,
+                       columns > 15 ? each.count(16) : 0,
+                       columns > 15 ? time_of(each.view(17)) : 0});
+    }
+    if (!each.is_null(9)) gates.back().holders.push_back({each.text(9), each.text(10), each.text(11), each.number(12)});
+  }
+  return gates;
+}
+
+/// As `read_gates`, with the functions of a schema that is not upgraded. It asks for each key of a rate.
+std::vector<gate_info> read_gate_by_gate(session& db, gate_query query) {
+  const bool wants_longest = query.choice == gate_choice::longest_wait;
+  const std::size_t holders = std::exchange(query.holders, query.holders > 0 || wants_longest ? SIZE_MAX : 0);
+  if (wants_longest) query.limit = SIZE_MAX;
+  const statement all = gates_statement("v1_gates_with_oldest", query);
+  const std::optional<rows> newer = db.call_newer(all.function, all.arguments);
+  std::vector<gate_info> gates = newer ? gates_of(*newer) : gates_of(db.call("v1_gates", all.arguments));
+  std::vector<gate_info> limits;
+  for (gate_info& g : gates) {
+    for (const permit_holder& each : g.holders) {
+      if (each.since <= db.now() || g.planned++ > 0) continue;
+      for (const row& parked : db.call("v1_parked", {word{}, each.job, std::int64_t{0}, std::int64_t{1}, false})) {
+        for (const row& body : db.call("v1_bodies", {array(std::vector{parked.number(0)})})) {
+          g.planned_since = time_of(body.view(2));
+        }
+      }
+    }
+    g.running = g.holders.size() - g.planned;
+    g.holders.resize(std::min(g.holders.size(), holders));
+    add_longest_wait(limits, g.gate, g.waiting_since);
+    add_longest_wait(limits, g.gate, g.planned_since);
+  }
+  return wants_longest ? limits : gates;
+}
+
 }  // namespace
 
 void change_gates(requests& server, gate_changes changes, transport::reply<gate_answer> then) {
@@ -105,33 +167,20 @@ void change_gates(requests& server, gate_changes changes, transport::reply<gate_
 }
 
 void read_gates(requests& server, gate_query query, transport::reply<std::vector<gate_info>> then) {
-  const auto first = [q = std::move(query)](session&) {
-    return statement{"v1_gates_with_oldest",
-                     {array(q.names), array(q.jobs), q.prefix, q.after, as_bigint(q.limit), as_bigint(q.holders)},
-                     statement::effect::reads,
-                     true};
+  const bool wants_longest = query.choice == gate_choice::longest_wait;
+  const auto first = [query, wants_longest](session&) {
+    if (wants_longest) return statement{"v1_longest_waits", {query.prefix}, statement::effect::reads, true};
+    if (query.holders == 0 && query.choice == gate_choice::all) return gates_statement("v1_gates_with_oldest", query);
+    statement chosen = gates_statement("v1_limit_gates", query);
+    chosen.arguments.emplace_back(static_cast<std::int64_t>(query.choice));
+    return chosen;
   };
-  const auto read = [first](session& db, const rows* newer) {
-    std::vector<gate_info> gates;
-    const bool has_oldest = newer != nullptr;
-    for (const row& each : has_oldest ? *newer : db.call("v1_gates", first(db).arguments)) {
-      if (gates.empty() || gates.back().gate != each.view(0)) {
-        gates.push_back({each.text(0),
-                         each.text(1),
-                         each.text(2),
-                         each.count(3),
-                         each.count(4),
-                         each.flag(5),
-                         static_cast<std::uint32_t>(each.count(6)),
-                         each.count(7),
-                         each.count(8),
-                         {},
-                         has_oldest ? time_of(each.view(13)) : 0});
-      }
-      if (!each.is_null(9))
-        gates.back().holders.push_back({each.text(9), each.text(10), each.text(11), each.number(12)});
-    }
-    return gates;
+  const auto read = [query = std::move(query), wants_longest](session& db, const rows* found) {
+    if (found == nullptr) return read_gate_by_gate(db, query);
+    if (!wants_longest) return gates_of(*found);
+    std::vector<gate_info> limits;
+    for (const row& each : *found) add_longest_wait(limits, each.view(0), time_of(each.view(1)));
+    return limits;
   };
   server.share<std::vector<gate_info>>("read what jobs wait for", std::move(then), first, read);
 }

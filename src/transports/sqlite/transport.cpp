@@ -216,7 +216,7 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
 
   void read_gates(gate_query query, reply<std::vector<gate_info>> then) override {
     look("read gates", then,
-         [query = std::move(query)](store& db, const seat&, unix_ms) { return db.gates().read(query); });
+         [query = std::move(query)](store& db, const seat&, unix_ms now) { return db.gates().read(query, now); });
   }
 
   void read_entries(entry_query query, reply<entry_page> then) override {

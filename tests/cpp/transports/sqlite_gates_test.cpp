@@ -315,7 +315,7 @@ void expect_all_of_sample(const std::string& path) {
   EXPECT_EQ(sqlite::examine(path).damage, texts{});
   file db(path);
   EXPECT_EQ(db.store.gates().read(entry_query{"steps"}).entries.at(0).value, "1");
-  const gate_info limit = db.store.gates().read(gate_query{{"limit"}}).at(0);
+  const gate_info limit = db.store.gates().read(gate_query{{"limit"}}, 0).at(0);
   EXPECT_EQ(std::tuple(limit.most, limit.held, limit.waiting), std::tuple(2u, 2u, 3u));
   gate_changes changes;
   changes.entries = {{"steps", "second", "2"}};

@@ -13,7 +13,7 @@ import leveret
 import leveret.dashboard
 import pytest
 from leveret import at_most
-from leveret._admin import search, steps
+from leveret._admin import steps
 from leveret._admin.limits import find_limits, span
 from leveret._monitoring.broker_metrics import Reader
 from leveret._tasks.publishing import connection_of
@@ -196,7 +196,7 @@ def test_limits_are_listed_with_their_running_and_waiting_jobs(app, exports, cli
 
 
 @pytest.mark.long("parks 2,400 jobs")
-def test_many_keys_are_read_in_pages_and_a_cut_list_says_so(app, ask, cli, monkeypatch):
+def test_many_keys_are_read_in_pages_and_a_cut_list_says_so(app, ask, cli):
     @app.task(limit=at_most(1, per=HOUR))
     def later() -> None: ...
 
@@ -210,10 +210,6 @@ def test_many_keys_are_read_in_pages_and_a_cut_list_says_so(app, ask, cli, monke
     assert left_out == [("ask", "limit", 10)]
     assert sum(map(len, client.answers)) < 20
     assert "ask has more than these 100 keys" in cli("limits")
-    monkeypatch.setattr("leveret._admin.limits.now", lambda: 2**44)  # the permits have begun
-    assert [key["key"] for key in cli("limits", "--waiting", "--json")["limits"]] == ["1199"]
-    monkeypatch.setattr(search, "_AT_LEAST", 500)
-    assert "ask: stopped after 500 keys" in cli("limits", "--waiting", "--patience", "0")
 
 
 def test_purge_removes_parked_jobs_and_their_permits(app, ask, cli):

@@ -201,6 +201,49 @@ BEGIN
   FROM v1_gates(names, jobs, prefix, after, page, holders) g;
 END $$;
 
+-- As v1_gates_with_oldest, for a gate_choice other than `longest_wait`. The first row of each gate also has the counts of
+-- its holders, and the id of the first message whose permit begins later.
+CREATE OR REPLACE FUNCTION v1_limit_gates(
+  names bytea[], jobs bytea[], prefix bytea, after bytea, page bigint, holders bigint, choice bigint)
+RETURNS TABLE (
+  name bytea, job bytea, owner bytea, entries bigint, failed bigint, sealed boolean, most bigint, held bigint,
+  waiting bigint, ticket bytea, holder_job bytea, holder_queue text, since bigint, oldest bytea, is_first boolean,
+  running bigint, planned bigint, first_planned bytea)
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+  now bigint := now_ms();
+BEGIN
+  IF choice > 0 AND prefix <> '' THEN
+    names := names || ARRAY(
+      SELECT x.name FROM gate x
+      WHERE x.name >= prefix AND x.name > after AND x.name < prefix || decode('ff', 'hex') AND (
+        x.waiting > 0 OR x.held > 0 AND (choice = 1 OR (SELECT true FROM permit p WHERE p.gate = x.name AND p.since > now LIMIT 1)))
+      ORDER BY x.name LIMIT page);
+    prefix := '';
+  END IF;
+  RETURN QUERY
+  SELECT g.*, c.running, c.planned, CASE WHEN c.planned > 0 THEN (SELECT b.id FROM body b WHERE b.msg = (
+    SELECT d.msg FROM delayed d WHERE d.gate || '' = g.name AND d.job = (
+      SELECT p.job FROM permit p WHERE p.gate = g.name AND p.since > now ORDER BY p.since, p.ticket LIMIT 1) LIMIT 1)) END
+  FROM (SELECT f.*, f.name IS DISTINCT FROM lag(f.name) OVER () AS is_first
+        FROM v1_gates_with_oldest(names, jobs, prefix, after, page, holders) f) g, LATERAL (
+    SELECT count(*) FILTER (WHERE p.since <= now) AS running, count(*) FILTER (WHERE p.since > now) AS planned
+    FROM permit p WHERE g.is_first AND holders > 0 AND p.gate = g.name OFFSET 0) c;
+END $$;
+
+-- For gate_choice::longest_wait: the start of each limit's names, and the id of its oldest parked message.
+CREATE OR REPLACE FUNCTION v1_longest_waits(prefix bytea) RETURNS TABLE (name bytea, oldest bytea)
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+  now bigint := now_ms();
+BEGIN
+  RETURN QUERY
+  SELECT w.name, (SELECT id FROM body WHERE msg = w.msg) FROM (
+    SELECT substr(gate, 1, position(decode('09', 'hex') IN gate)) AS name, min(msg) AS msg FROM delayed
+    WHERE parked AND due + 0 > now AND position(prefix IN gate) = 1 GROUP BY 1) w
+  ORDER BY 1;
+END $$;
+
 -- As gate_store::read_entries, with `room` for the bytes of a page. A last row without a key says that there is more.
 CREATE OR REPLACE FUNCTION v1_entries(its_gate bytea, keys bytea[], from_key bytea, most bigint, room bigint)
 RETURNS TABLE (its_key bytea, its_value bytea, has_failed boolean, stored_at bigint) LANGUAGE plpgsql STABLE AS $$

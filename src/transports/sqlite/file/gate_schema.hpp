@@ -106,6 +106,8 @@ inline constexpr const char* kLastRest =
     "SELECT rests_until FROM permit WHERE gate = ?1 AND ticket = '' ORDER BY rests_until DESC LIMIT 1";
 inline constexpr const char* kPermitHolders =
     "SELECT ticket, job, queue, since FROM permit WHERE gate = ?1 AND ticket <> '' ORDER BY since, ticket LIMIT ?2";
+inline constexpr const char* kCountHolders =
+    "SELECT sum(since <= ?2), sum(since > ?2) FROM permit WHERE gate = ?1 AND ticket <> ''";
 inline constexpr const char* kDropPermit = "DELETE FROM permit WHERE n = ?1";
 
 inline constexpr const char* kAddParked = "INSERT INTO parked VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)";
@@ -120,6 +122,12 @@ inline constexpr const char* kOldestAhead = LEVERET_PARKED
 inline constexpr const char* kOldestWaitingId =
     "SELECT b.id FROM parked p CROSS JOIN body b ON b.msg = p.msg WHERE p.gate = ?1 AND p.due = " LEVERET_NEVER
     " ORDER BY p.msg LIMIT 1";
+inline constexpr const char* kFirstPlannedId =
+    "SELECT b.id FROM parked p CROSS JOIN body b ON b.msg = p.msg WHERE p.gate = ?1 AND p.due > ?2 AND "
+    "p.due < " LEVERET_NEVER " ORDER BY p.due, p.msg LIMIT 1";
+inline constexpr const char* kHasParked = "SELECT 1 FROM parked WHERE gate = ?1 AND due > ?2";
+inline constexpr const char* kParkedFrom = "SELECT gate, msg FROM parked WHERE gate >= ?1 AND +due > ?2 ORDER BY gate";
+inline constexpr const char* kMessageId = "SELECT id FROM body WHERE msg = ?1";
 inline constexpr const char* kWaitingBetween =
     "SELECT 1 FROM parked WHERE gate = ?1 AND due = " LEVERET_NEVER " AND msg > ?2 AND msg < ?3";
 inline constexpr const char* kAheadBetween = "SELECT 1 FROM parked WHERE gate = ?1 AND due = " LEVERET_NEVER

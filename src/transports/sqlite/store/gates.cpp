@@ -102,8 +102,28 @@ std::string gate_store::queue_name(std::int64_t queue) {
   return r.next() ? std::string(r.text(0)) : std::string();
 }
 
-std::vector<gate_info> gate_store::read(const gate_query& query) {
+std::vector<gate_info> gate_store::longest_waits(const std::string& prefix, unix_ms now) {
+  std::vector<gate_info> limits;
+  std::int64_t oldest = 0;  // the message of the last of them
+  rows r = prepared(sql::kParkedFrom).query(blob_view{prefix}, now);
+  while (r.next() && r.blob(0).rfind(prefix, 0) == 0) {
+    if (!limits.empty() && r.integer(1) > oldest && r.blob(0).rfind(limits.back().gate, 0) == 0) continue;
+    if (rows id = prepared(sql::kMessageId).query(r.integer(1)); id.next()) {
+      add_longest_wait(limits, r.blob(0), time_of(id.text(0)));
+      oldest = r.integer(1);
+    }
+  }
+  return limits;
+}
+
+std::vector<gate_info> gate_store::read(const gate_query& query, unix_ms now) {
   if (!exist()) return {};
+  if (query.choice == gate_choice::longest_wait) return longest_waits(query.prefix, now);
+  const auto is_chosen = [&](const gate_row& g) {
+    if (query.choice == gate_choice::all || g.waiting > 0) return true;
+    return g.held > 0 &&
+           (query.choice == gate_choice::in_use || prepared(sql::kHasParked).query(blob_view{g.name}, now).next());
+  };
   std::map<std::string, gate_row> found;
   for (const std::string& name : query.names) {
     if (std::optional<gate_row> g = find(name)) found.emplace(name, std::move(*g));
@@ -115,7 +135,7 @@ std::vector<gate_info> gate_store::read(const gate_query& query) {
   if (!query.prefix.empty()) {
     rows r = prepared(sql::kGatesFrom).query(std::max(query.prefix, query.after));
     while (found.size() < query.limit && r.next() && r.text(1).substr(0, query.prefix.size()) == query.prefix) {
-      if (r.text(1) != query.after) found.emplace(r.text(1), gate_of(r));
+      if (const gate_row g = gate_of(r); g.name != query.after && is_chosen(g)) found.emplace(g.name, g);
     }
   }
   std::vector<gate_info> all;
@@ -127,6 +147,13 @@ std::vector<gate_info> gate_store::read(const gate_query& query) {
         info.waiting_since = time_of(r.text(0));
     }
     if (holders == 0 || g.held == 0) continue;
+    if (rows r = prepared(sql::kCountHolders).query(g.key, now); r.next()) {
+      info.running = static_cast<std::uint64_t>(r.count(0));
+      info.planned = static_cast<std::uint64_t>(r.count(1));
+    }
+    if (rows r = prepared(sql::kFirstPlannedId).query(blob_view{name}, now); r.next()) {
+      info.planned_since = time_of(r.text(0));
+    }
     for (rows r = prepared(sql::kPermitHolders).query(g.key, holders); r.next();) {
       const std::string queue(r.text(2).substr(0, r.text(2).find('\t')));
       info.holders.push_back({std::string(r.text(0)), std::string(r.text(1)), queue, r.integer(3)});

@@ -75,7 +75,7 @@ class gate_store {
   void erase(const std::vector<std::string>& names);
 
   // Reading and trimming (gates.cpp).
-  [[nodiscard]] std::vector<gate_info> read(const gate_query& query);
+  [[nodiscard]] std::vector<gate_info> read(const gate_query& query, unix_ms now);
   [[nodiscard]] entry_page read(const entry_query& query);
   /// Parked messages behind the key `after`. Without a queue, those of all queues.
   [[nodiscard]] message_page browse(const browse_query& query, std::optional<std::int64_t> queue, std::int64_t after,
@@ -102,6 +102,7 @@ class gate_store {
   /// Prepares a statement at its first use, because the tables may not exist before.
   [[nodiscard]] statement& prepared(const char* text);
   [[nodiscard]] std::optional<gate_row> find(const std::string& name);
+  [[nodiscard]] std::vector<gate_info> longest_waits(const std::string& prefix, unix_ms now);
   [[nodiscard]] std::string queue_name(std::int64_t queue);
   /// Deletes the rows that `select` finds as key and size, until `budget` is used up.
   void drop_rows(const char* select, std::int64_t value, const char* drop, std::int64_t& budget);
