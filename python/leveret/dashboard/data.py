@@ -12,7 +12,7 @@ from leveret._admin.learned import learned_by
 from leveret._admin.limits import find_limits
 from leveret._admin.lookup import find_job, look_up
 from leveret._admin.names import main_queue
-from leveret._admin.steps import children_of, steps_gate, steps_of
+from leveret._admin.steps import children_of, steps_of
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import shown_id, with_slash
 from leveret.dashboard import job_lists
@@ -43,7 +43,7 @@ _PAGE = 50
 _PATIENCE = 1.0
 """Seconds after which a search that finds nothing ends."""
 _CHILDREN = 25
-"""Children of a page. Each unfinished one takes several questions."""
+"""Children of a page."""
 _LONG_RESULT = 16 << 10
 """Bytes of a step's result beyond which only its size is shown."""
 _KEYS = 100
@@ -191,6 +191,8 @@ class Data:
 
         def ask(client: Client) -> dict[str, Any]:
             page = children_of(client, query["group"], _CHILDREN, query.get("after", ""))
+            gates = client.read_gates(jobs=[child.id for child in page.children])
+            with_steps = {gate.job for gate in gates if gate.name.startswith("job ")}
             children = [
                 {
                     "id": self._id_of(client, child.id),
@@ -198,7 +200,7 @@ class Data:
                     "queue": main_queue(child.queue),
                     "state": ON_PAGE.get(child.state, child.state),
                     "ended": child.ended,
-                    "has_steps": steps_gate(client, child.id) is not None,
+                    "has_steps": child.id in with_steps,
                 }
                 for child in page.children
             ]
