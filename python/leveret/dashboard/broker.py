@@ -85,7 +85,9 @@ class Broker:
         self._threads.add(thread)
         thread.start()
         if not wait([answer], max(0.0, deadline - time.monotonic())).done:
-            raise self._too_long(limit, searching=places is self._searches)
+            refused = self._too_long(limit, searching=places is self._searches)
+            refused.asking = thread
+            raise refused
         return answer.result()
 
     def ask_apart(self, question: Callable[[Client], T], patience: float) -> T:

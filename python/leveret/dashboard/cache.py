@@ -10,6 +10,8 @@ import time
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from leveret.dashboard.errors import Refused
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable
 
@@ -41,9 +43,13 @@ class Shared(Generic[T]):
         self._failed: Exception | None = None
 
     def get(self) -> T:
-        """Return the answer. Callers wait while another thread computes it."""
+        """Return the answer. Callers wait while another thread computes it.
+
+        After a timeout, the broker is not asked again until it has answered, so that threads do not pile up.
+        """
         with self._lock:
-            if time.monotonic() >= self._until:
+            asking = self._failed.asking if isinstance(self._failed, Refused) else None
+            if time.monotonic() >= self._until and not (asking and asking.is_alive()):
                 changes, begun = self._changes, time.monotonic()
                 try:
                     self._found, self._failed = self._read(), None

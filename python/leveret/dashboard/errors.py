@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from threading import Thread
+
 __all__ = ["Refused", "status_of"]
 
 
@@ -12,6 +17,8 @@ class Refused(Exception):  # noqa: N818 - it is an answer
         """Make it."""
         super().__init__(text)
         self.status = status
+        self.asking: Thread | None = None
+        """After a timeout: the thread that waits for the broker's answer."""
 
 
 def status_of(error: Exception) -> int | None:
