@@ -67,7 +67,7 @@ class Row:
     @property
     def less_is_better(self) -> bool:
         """Whether the figures are times, memory or load."""
-        loads = {"queries/s", "queries/job", "frames/100 jobs", "bytes/s", "round trips", "connections"}
+        loads = {"queries", "queries/s", "queries/job", "frames/100 jobs", "bytes/s", "round trips", "connections"}
         return self.unit in {"µs", "ms", "MB", "MiB", *loads}
 
     @property
