@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "codec/id_since.hpp"
+#include "codec/record_lines.hpp"
 #include "codec/result_lines.hpp"
 #include "message/ids.hpp"
 #include "sending/client_state.hpp"
@@ -27,7 +28,9 @@ job_eraser::stored_jobs job_eraser::look_at(const job_places& jobs, bool seek, s
   const auto note = [&](const found_messages& found) {
     for (const browsed_message& each : found.messages) {
       for (const waiting_job& job : jobs_of(each.msg)) {
-        if (const auto known = all.find(job.id); known != all.end()) known->second.is_live = true;
+        if (const auto known = all.find(job.id); known != all.end()) {
+          (is_other_job(meant_, job.id, job.text) ? known->second.is_over : known->second.is_live) = true;
+        }
         if (meant_.count(job.id) != 0) others_.emplace(job.id, first_since(job.id, job.text));
       }
     }
@@ -42,7 +45,10 @@ job_eraser::stored_jobs job_eraser::look_at(const job_places& jobs, bool seek, s
   drop_earlier_ends(chunks);
   for (const result_chunk& chunk : chunks) {
     const auto lines = jobs.find(chunk.id);
-    if (lines == jobs.end()) continue;
+    if (lines == jobs.end()) {
+      note_record(chunk, all);
+      continue;
+    }
     read_results(chunk.data, [&](std::uint32_t line, const job_result& later) {
       if (lines->second.count(line) == 0) return;
       std::optional<job_state>& end = all[make_job_id(chunk.id, line)].end;
@@ -51,19 +57,39 @@ job_eraser::stored_jobs job_eraser::look_at(const job_places& jobs, bool seek, s
   }
   for (const auto& [root, lines] : jobs) {
     if (lines.count(1) == 0 || !can_.keeps_results || is_unique_id(root)) continue;
-    if (client_.is_id_held(root).value_or(false)) all[make_job_id(root, 1)].is_live = true;
+    stored_job& job = all[make_job_id(root, 1)];
+    if (!job.is_over && client_.is_id_held(root).value_or(false)) job.is_live = true;
   }
   message_search open{{}, {}, true};
   for (const auto& [id, job] : all) {
     if (!job.is_live && !job.is_dead && job.end.value_or(job_state::pending) == job_state::pending)
       open.jobs.push_back(id);
   }
-  if (seek && can_.is_database && !open.jobs.empty()) note(client_.find_message(open));
+  if (seek && can_.is_database && !open.jobs.empty()) {
+    const found_messages found = client_.find_message(open);
+    note(found);
+    for (const std::string& id : open.jobs) all[id].is_over |= !found.more && !all[id].end;
+  }
   for (const gate_info& gate : can_.keeps_gates ? client_.read_gates({{}, ids}) : std::vector<gate_info>()) {
     all[gate.job].has_gates = true;
     if (first_since_of_gate(gate.gate)) all[gate.job].has_returned = gate.sealed;  // the latest one comes last
   }
   return all;
+}
+
+void job_eraser::note_record(const result_chunk& chunk, stored_jobs& all) const {
+  const std::string root = first_message_of(chunk);
+  const job_record record = read_record(chunk.data);
+  read_job_lines(root, record.lines, [&](const std::string& id, std::string_view line) {
+    const auto known = all.find(id);
+    if (known != all.end() && !record.running && !is_other_job(meant_, id, line)) known->second.is_recorded = true;
+  });
+  for (const result_chunk::start& run : record.ended) {
+    for (std::uint32_t i = 0; i < run.count && run.line + i <= chunk.last_line; ++i) {
+      if (const auto known = all.find(make_job_id(root, run.line + i)); known != all.end())
+        known->second.has_ended = true;
+    }
+  }
 }
 
 std::set<std::string> job_eraser::remove_dead(const std::set<std::string>& queues,
@@ -160,8 +186,10 @@ std::vector<erase_outcome> job_eraser::erase(const std::vector<std::string>& job
   outcomes.reserve(job_ids.size());
   for (const std::string& id : job_ids) {
     const stored_job& job = all.at(id);
-    const bool has_end = job.end && job.end != job_state::pending;
-    const bool has_traces = job.end == job_state::pending || job.has_gates;
+    // A record may outlast the job's result.
+    const bool is_left = job.is_recorded && (job.is_over || (job.has_ended && !job.end));
+    const bool has_end = is_left || (job.end && job.end != job_state::pending);
+    const bool has_traces = job.end == job_state::pending || job.has_gates || job.is_recorded;
     const bool was_replayed = job.is_dead && was_dead.count(id) == 0;  // at this moment
     if ((job.is_live && was_dead.count(id) == 0) || was_replayed) {
       outcomes.push_back(erase_outcome::unfinished);

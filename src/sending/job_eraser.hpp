@@ -44,11 +44,15 @@ class job_eraser {
     bool is_dead = false;  ///< it has a dead record
     bool has_gates = false;
     bool has_returned = false;  ///< its steps say so
+    bool is_recorded = false;   ///< a record has its line
+    bool has_ended = false;     ///< a record says so
+    bool is_over = false;       ///< whatever the results say: it is in no message, or another job has got its id
   };
   using stored_jobs = std::map<std::string, stored_job>;
 
   /// `seek`: also reads bodies for the jobs of which it finds nothing else. Adds the queues of dead ones.
   [[nodiscard]] stored_jobs look_at(const job_places& jobs, bool seek, std::set<std::string>& dead_queues);
+  void note_record(const result_chunk& chunk, stored_jobs& all) const;
   /// Returns the ids of the dead records that it has removed.
   [[nodiscard]] std::set<std::string> remove_dead(const std::set<std::string>& queues,
                                                   const std::vector<std::string>& ids);

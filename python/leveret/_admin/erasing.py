@@ -8,6 +8,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from leveret._admin.finished import recorded_jobs
 from leveret._admin.job_filter import undecided_text
 from leveret._admin.lookup import has_place
 from leveret._admin.names import without_suspects
@@ -21,7 +22,7 @@ from leveret._base.job_ids import is_made, shown_id, split_id, uuid_as_text, wit
 from leveret._jobs.states import FINISHED, UNSEEN
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from leveret._core import Client
 
@@ -106,11 +107,34 @@ def choose(client: Client, meant: Filter, progress: Callable[[int], object] | No
             queues.add(without_suspects(job.queue))
         if progress is not None and number % 1000 == 0:
             progress(number)
+    is_finished |= dict.fromkeys(_unlisted(client, meant, is_finished, undecided), True)
     since: dict[str, list[int]] = {}
     for id_, time_ in filter(is_finished.get, is_finished):
         since.setdefault(id_, []).extend(() if is_made(id_) else (time_,))
     unfinished = [id_ for (id_, _), finished in is_finished.items() if not finished]
     return Chosen([*since], sorted(queues), unfinished, since, undecided)
+
+
+def _unlisted(
+    client: Client, meant: Filter, listed: Iterable[tuple[str, int]], undecided: list[str]
+) -> list[tuple[str, int]]:
+    """Return id and `since` of the matching jobs that only a record has. Adds to `undecided`."""
+    by_end = meant.states or meant.error or meant.newer or meant.older is not None or meant.version is not None
+    if by_end or not client.abilities().keeps_results:
+        return []  # one record alone cannot tell how and when a job has finished
+    latest = dict(sorted(listed))  # erasing a job erases the earlier ones with its id too
+    found: dict[str, int] = {}
+    doubtful = dict.fromkeys(undecided)
+    for job in recorded_jobs(client, meant):
+        since = 0 if is_made(job.id) else job.since
+        if since <= latest.get(job.id, -1):
+            continue
+        if is_meant := meant.means(job):
+            found[job.id] = latest[job.id] = since
+        elif is_meant is None and job.id not in doubtful:
+            doubtful[job.id] = None
+            undecided.append(job.id)
+    return [*found.items()]
 
 
 def erase(client: Client, chosen: Chosen, progress: Callable[[int, int], object] | None = None) -> Erased:

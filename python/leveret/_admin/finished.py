@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import json
 import re
 from typing import TYPE_CHECKING, NamedTuple
 
+from leveret._admin.calls import part_of
 from leveret._admin.jobs import job_of, sent
+from leveret._admin.names import main_queue
 from leveret._jobs.last_start import last_start
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator
 
+    from leveret._admin.job_filter import Filter
     from leveret._admin.jobs import Job
     from leveret._core import Client, JobView
 
-__all__ = ["Record", "jobs_of", "record_pages"]
+__all__ = ["Record", "jobs_of", "record_pages", "recorded_jobs"]
 
 _AT_ONCE = 100
 """Messages whose results are fetched together."""
@@ -105,3 +109,24 @@ def jobs_of(client: Client, records: list[Record], states: Container[str]) -> It
         for record in some:
             own = ended.pop((record.message, record.data), [])
             yield record, sorted(own, key=lambda job: (job.view.finished, job.number), reverse=True)
+
+
+def recorded_jobs(client: Client, meant: Filter) -> Iterator[Job]:
+    """Yield every line of a record that fits the filter, whatever has become of its job. They have no state.
+
+    Lists lack some of them: earlier jobs with an id that was used again, and jobs whose result or last record is gone.
+    """
+    queues = set(map(main_queue, meant.queues))
+    for page, _ in record_pages(client, part_of(meant.contains), ""):
+        records = [(each.message, each.data) for each in page if each.data is not None]
+        if names := {f"record\t{each.message}": each.message for each in page if each.data is None}:
+            records += [(names[name], data) for name, _, _, data in client.fetch_results([*names])]
+        for message, data in records:
+            first, _, lines = data.partition(b"\n")
+            head = json.loads(first) if lines and meant.may_fit_lines(lines) else {}
+            if not head or head.get("running") or (queues and main_queue(head["queue"]) not in queues):
+                continue
+            for number, line in enumerate(lines.split(b"\n"), 1):
+                job = job_of(line, f"{message}/{number}", head["queue"], "") if meant.may_fit_lines(line) else None
+                if line and job is not None and meant.fits(job):
+                    yield job

@@ -17,10 +17,11 @@ constexpr const char* kKeepScript =
     "if redis.call('HSETNX', KEYS[1], ARGV[1], redis.call('HLEN', KEYS[1])) == 1 then "
     "redis.call('EXPIRE', KEYS[1], ARGV[2]) end return 1";
 
-// A job with a chosen id starts again, so everything stored belongs to an earlier job with that id.
+// A job with a chosen id starts again, so everything stored belongs to an earlier job with that id. Its records go too,
+// because each later record would renew their lifetime.
 constexpr const char* kRestartScript =
-    "redis.call('DEL', KEYS[1]) redis.call('HSET', KEYS[1], ARGV[1], 0) redis.call('EXPIRE', KEYS[1], ARGV[2]) return "
-    "1";
+    "redis.call('DEL', KEYS[1], KEYS[2]) redis.call('HSET', KEYS[1], ARGV[1], 0) "
+    "redis.call('EXPIRE', KEYS[1], ARGV[2]) return 1";
 
 // The note of a replay. The job may die again with the same text, so its dead ends get other fields, with a 0 in front.
 constexpr const char* kReplayScript =
@@ -176,7 +177,8 @@ operation_ptr keeping(std::vector<result_chunk> chunks, const transport_limits& 
                                                                : kReplayScript;
     const std::string ttl = std::to_string(std::max<std::int64_t>(1, lim.time_to_keep(chunk).count()));
     const std::string dead = R"({"line":)" + std::to_string(chunk.first_line) + R"(,"state":"dead")";
-    send(command{"EVAL", script, "1", kKeyPrefix + chunk.id, field, ttl, dead});
+    if (script != kRestartScript) return send(command{"EVAL", script, "1", kKeyPrefix + chunk.id, field, ttl, dead});
+    send(command{"EVAL", script, "2", kKeyPrefix + chunk.id, kKeyPrefix + record_id(chunk.id), field, ttl});
   };
   op->then = std::move(then);
   return op;
