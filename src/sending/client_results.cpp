@@ -24,6 +24,10 @@ namespace {
 constexpr std::chrono::minutes kShortLife{1};
 /// How many finished jobs with chosen ids keep their last progress. Unfinished ones always do.
 constexpr std::size_t kFinishedWithProgress = 10'000;
+// For `is_worth_watching`.
+constexpr std::size_t kManyAsked = 32;
+constexpr std::size_t kManyAwaited = 100;
+constexpr std::size_t kManyBytesAgain = 1u << 20;
 constexpr std::string_view kCancelledAlone = "{\"line\":1,\"state\":\"cancelled\"}\n";
 
 parts::result_store& results_of(transport& t, const std::string& doing) {
@@ -40,7 +44,7 @@ std::vector<result_chunk> client::take_results(const std::vector<std::string>& m
                                                clock::time_point deadline) {
   state& s = *state_;
   s.check_open();
-  s.watch_results();
+  if (s.is_worth_watching(message_ids)) s.watch_results();
   std::vector<result_chunk> taken;
   const auto take = [&] {
     for (const std::string& id : message_ids) {
@@ -54,7 +58,8 @@ std::vector<result_chunk> client::take_results(const std::vector<std::string>& m
   s.broker->expect_results(deadline);
   std::unique_lock<std::mutex> lock(s.mutex);
   for (bool is_over = false; !is_over;) {
-    const clock::time_point until = s.has_store ? std::min(deadline, s.look_in_store(message_ids, lock)) : deadline;
+    const bool looks_up = s.has_store || (s.keeps_results && !s.watching);
+    const clock::time_point until = looks_up ? std::min(deadline, s.look_in_store(message_ids, lock)) : deadline;
     ++s.looks.waits;
     is_over = s.results_came.wait_until(lock, until, take) || until == deadline;
     --s.looks.waits;
@@ -159,7 +164,24 @@ void client::state::renew_reply() {
 std::string client::state::reply_of(const envelope& e) {
   if (!wants_results(e)) return {};
   const std::lock_guard<std::mutex> lock(mutex);
+  ++sent_with_reply;
   return reply;
+}
+
+bool client::state::is_worth_watching(const std::vector<std::string>& message_ids) {
+  const std::lock_guard<std::mutex> lock(mutex);
+  if (makes_queue || watching) return true;
+  bool repeats_much = false;  // each look-up returns all results that a message has so far
+  for (const std::string& id : message_ids) {
+    const auto found = wanted.find(id);
+    if (found == wanted.end()) continue;
+    wanted_results& results = found->second;
+    if (!std::exchange(results.was_asked_for, true)) ++asked_for;
+    repeats_much = repeats_much || (results.came.empty() && results.in_store.bytes > kManyBytesAgain);
+  }
+  const bool reads_most = asked_for >= kManyAsked && 2 * std::max(asked_for, wanted.size()) >= sent_with_reply;
+  const std::size_t awaited = message_ids.size() + static_cast<std::size_t>(looks.waits);
+  return asked_for >= sent_with_reply || reads_most || awaited >= kManyAwaited || repeats_much;
 }
 
 void client::state::watch_results() {
@@ -228,6 +250,8 @@ void client::state::on_result(result_chunk chunk) {
   if (has_store) {
     found->second.in_store.add(chunk);
     found->second.in_store.looked = clock::now();
+  } else if (found->second.in_store.awaited != clock::time_point() && !found->second.in_store.add(chunk)) {
+    return;  // a look-up has brought it
   }
   found->second.came.push_back(std::move(chunk));
   lock.unlock();  // or the woken thread would sleep again for the lock
@@ -273,7 +297,7 @@ void client::state::want(const std::string& id, unix_ms id_since, bool is_waived
   wanted_results& results = wanted[id];
   ++results.sends;
   results.id_since = id_since;
-  results.in_store.is_waived = is_waived;
+  results.in_store.is_waived = is_waived || !makes_queue;
   const auto is_cancelled = [](const result_chunk& end) { return end.data == kCancelledAlone; };
   results.came.erase(std::remove_if(results.came.begin(), results.came.end(), is_cancelled), results.came.end());
 }

@@ -55,9 +55,12 @@ struct client::state final : message_publisher {
     std::vector<result_chunk> came;
     std::uint32_t sends = 0;  ///< that have not forgotten them; several if a chosen id was used again
     unix_ms id_since = 0;     ///< of the newest send
+    bool was_asked_for = false;
     store_looks::entry in_store;
   };
-  store_looks looks;  ///< used if the client `has_store`
+  store_looks looks;                ///< used if the client `has_store`, and for a database until it is `watching`
+  std::size_t sent_with_reply = 0;  ///< messages
+  std::size_t asked_for = 0;        ///< those for which a caller has waited before `watching`
   std::unordered_map<std::string, wanted_results> wanted;
   /// The latest progress of jobs by message and line, on brokers that send it with results.
   std::unordered_map<std::string, std::map<std::uint32_t, std::string>> progress;
@@ -202,9 +205,11 @@ struct client::state final : message_publisher {
   void renew_reply();
   /// The reply address. Empty if no results of this envelope are needed.
   [[nodiscard]] std::string reply_of(const envelope& e);
-  /// Starts to receive results, if that has not happened. A store keeps results until the first one is needed, so a
-  /// program that never asks reads none. A queue is read from the start, because unneeded results would fill it and
-  /// delay the others.
+  /// Whether a caller that waits for these messages should watch `reply`. A database then sends the results of all
+  /// earlier sends too. So they are looked up by their ids, unless the program reads most of them or that is too slow.
+  [[nodiscard]] bool is_worth_watching(const std::vector<std::string>& message_ids);
+  /// Starts to receive results, if that has not happened. A queue is read from the start, because unneeded results
+  /// would fill it and delay the others.
   void watch_results();
   void on_result(result_chunk chunk);
   /// Asks the store for those messages whose turn it is, without waiting. Returns when to call it again.

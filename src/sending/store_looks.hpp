@@ -1,5 +1,6 @@
 /// For RabbitMQ with a store: decides for which messages a client waives the push of results, and when a wait looks
-/// into the store. docs/adr/0066-pushes-for-senders-that-wait.md has the reasons.
+/// into the store. docs/adr/0066-pushes-for-senders-that-wait.md has the reasons. The client of a database looks in the
+/// same way until it watches its address.
 #pragma once
 
 #include <chrono>
