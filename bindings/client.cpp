@@ -243,6 +243,14 @@ void init_client(nb::module_& m) {
           },
           nb::arg("message"), nb::arg("line"), nb::arg("data"),
           "Stores a record of the job with this first message and line.")
+      .def(
+          "exchange",
+          [](const client_handle& self, std::string key, std::string expected, std::string value, std::int64_t ttl_ms) {
+            const core::exchanged_value what{std::move(key), std::move(expected), std::move(value),
+                                             std::chrono::milliseconds(ttl_ms)};
+            return without_gil(self, [&what](core::client& c) { return c.exchange(what); });
+          },
+          nb::arg("key"), nb::arg("expected"), nb::arg("value"), nb::arg("ttl_ms"))
       .def("is_id_held", blocking(&core::client::is_id_held), nb::arg("id"),
            "Whether an unfinished job has this chosen id. None if the broker cannot tell.")
       .def("declare", blocking(&core::client::declare), nb::arg("queue"))

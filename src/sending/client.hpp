@@ -125,6 +125,8 @@ class client {
   [[nodiscard]] std::vector<result_chunk> fetch_results(const std::vector<std::string>& message_ids);
   /// Stores what `record_chunk` has made. Throws unsupported.
   void keep_record(result_chunk record);
+  /// As in transports/parts/result_store.hpp. Throws unsupported.
+  std::string exchange(const exchanged_value& what);
   /// Whether an unfinished job has this chosen id. Nullopt if the transport cannot tell.
   [[nodiscard]] std::optional<bool> is_id_held(const std::string& chosen_id);
 

@@ -97,12 +97,14 @@ void client::keep_record(result_chunk record) {
       [&](transport& t, const auto& then) { results_of(t, "store results").keep_results({std::move(record)}, then); });
 }
 
+std::string client::exchange(const exchanged_value& what) {
+  return state_->wait_for<std::string>(
+      [&](transport& t, const auto& then) { results_of(t, "use the key " + what.key).exchange(what, then); });
+}
+
 std::optional<bool> client::is_id_held(const std::string& chosen_id) {
-  const auto read_key = [&](transport& t, const auto& then) {
-    results_of(t, "look up an id").exchange({key_of_id(chosen_id), {}, {}, {}}, then);
-  };
   try {
-    return !state_->wait_for<std::string>(read_key).empty();
+    return !exchange({key_of_id(chosen_id), {}, {}, {}}).empty();
   } catch (const leveret::unsupported&) {
     return std::nullopt;  // the memory transport, or RabbitMQ alone
   }

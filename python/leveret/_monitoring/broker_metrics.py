@@ -193,4 +193,18 @@ class Reader:
             ("leveret_workers", "gauge", "Workers that live.", [("", {}, len(live))]),
             ("leveret_schedule_late_seconds", "gauge", "Since when a schedule's run is due; 0 if none is.", late),
             ("leveret_schedule_table_failing", "gauge", "1 while a table of schedules has an error.", failing),
+            *self._cap(),
         ]
+
+    def _cap(self) -> Rows:
+        """Return the metrics of the cap on results, if the broker has one and its store answers."""
+        from leveret._admin.result_cap import read_cap
+
+        with suppress(Error):
+            if self._client.health()[0] == "connected":
+                cap, dropped, _ = read_cap(self._client)
+                return [
+                    ("leveret_results_cap_bytes", "gauge", "The cap on stored results.", [("", {}, cap)]),
+                    ("leveret_results_dropped_bytes", "gauge", "What the cap has dropped early.", [("", {}, dropped)]),
+                ]
+        return []

@@ -38,6 +38,7 @@ COMMANDS = {
     "resume": "Take jobs from a paused queue again.",
     "inspect": "Show workers and the jobs that they run.",
     "purge": "Delete the jobs that wait in queues.",
+    "retention": "Show or set the cap on stored results.",
     "doctor": "Find out why something does not work.",
     "config": "Show the settings, or the options for C++ compilers.",
     "build": "Compile C++ tasks to a plugin or a program.",

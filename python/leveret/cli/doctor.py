@@ -27,6 +27,7 @@ from leveret.cli import (
     _store_owner,
     _streams,
     _unread_check,
+    retention,
 )
 from leveret.cli.build import compiler
 
@@ -164,6 +165,7 @@ def examine(
         has_store = examine_postgresql(checks, database, "results: ") if database else file and file.exists()
         if has_store and all(entry["status"] != FAILED for entry in checks.found):
             checks.run("store", lambda: _store_owner.status(chosen))
+            checks.run("retention", lambda: retention.status(chosen))
             checks.run("waiting jobs", lambda: _gates_check.status(chosen))
         return checks
     can_open = examine_postgresql(checks, database) if database else path and examine_sqlite(checks, path, full=full)
@@ -171,6 +173,7 @@ def examine(
         if can_open and checks.run("broker", lambda: health_status(stack.enter_context(_common.connected(chosen)))):
             checks.run("queues", lambda: _unread_check.status(chosen, queues))
             checks.run("schedules", lambda: _schedules_check.status(chosen))
+            checks.run("retention", lambda: retention.status(chosen))
             checks.run("waiting jobs", lambda: _gates_check.status(chosen))
     return checks
 

@@ -372,13 +372,11 @@ TEST(sqlite, results_past_their_cap_or_time_are_dropped_the_oldest_first) {
   part.token = d.next().token;
   part.results = {chunk("n", "me", 1)};
   EXPECT_EQ(short_lived.settle(part).status, settle_status::settled);
-  EXPECT_EQ(short_lived.fetch({"m"}).size(), 9u) << "the newest pushes the oldest out";
-  part.results = {chunk("o", "me", 1, std::string(9'500, 'r'))};
-  EXPECT_EQ(short_lived.settle(part).status, settle_status::settled);
-  EXPECT_TRUE(short_lived.fetch({"m", "n"}).empty()) << "pushed out, and run out";
+  EXPECT_EQ(short_lived.fetch({"m"}).size(), 10u);
+  EXPECT_TRUE(short_lived.fetch({"n"}).empty()) << "it has run out, although older ones have not";
 }
 
-TEST(sqlite, at_the_cap_records_go_before_any_result) {
+TEST(sqlite, at_the_cap_the_records_of_a_message_wait_for_its_last_result) {
   const folder f;
   transport_limits lim;
   lim.result_cap_bytes = 10'000;
@@ -394,10 +392,13 @@ TEST(sqlite, at_the_cap_records_go_before_any_result) {
     part.records = {record_chunk("m", i, i, std::string(1000, 'r'))};
     EXPECT_EQ(s.settle(part).status, settle_status::settled);
   }
-  EXPECT_EQ(s.fetch({"m"}).size(), 8u);
-  const auto records = s.fetch({record_id("m")});
-  ASSERT_EQ(records.size(), 2u);
-  EXPECT_EQ(records[0].first_line, 7u);
+  EXPECT_EQ(s.fetch({"m"}).size(), 2u);
+  EXPECT_EQ(s.fetch({record_id("m")}).size(), 8u);
+  part.results = {chunk("n", "me", 1, std::string(2000, 'r'))};
+  part.records.clear();
+  EXPECT_EQ(s.settle(part).status, settle_status::settled);
+  EXPECT_TRUE(s.fetch({"m", record_id("m")}).empty());
+  EXPECT_EQ(s.fetch({"n"}).size(), 1u);
 }
 
 TEST(sqlite, dead_jobs_are_listed_in_pages_and_purged) {

@@ -249,25 +249,6 @@ def test_the_oldest_results_above_the_cap_are_removed(site):
     assert add(50) == (1_000, 1_000)
 
 
-def test_above_the_cap_records_go_before_any_result(site):
-    for reply, count in (("", 900), ("leveret.records", 12_000)):
-        site.sql(
-            "INSERT INTO result (expires, first_line, last_line, id, reply, data)"
-            " SELECT now_ms() + %s, 1, 1, '', %s, repeat('x', 100)::bytea FROM generate_series(1, %s)",
-            DAY,
-            reply.encode(),
-            count,
-        )
-    for _ in range(2):
-        site.sql("UPDATE cleaning SET time = 0")
-        while site.sql("SELECT v1_clean(100000, true)")[0][0]:
-            pass
-    assert site.sql("SELECT reply, count(*) FROM result GROUP BY 1 ORDER BY 1") == [
-        (b"", 900),
-        (b"leveret.records", 100),
-    ]
-
-
 @pytest.mark.long("12,000 messages")
 def test_counts_above_ten_thousand_are_exact_at_first_and_never_capped(site):
     def ready():

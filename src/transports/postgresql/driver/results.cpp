@@ -191,7 +191,9 @@ void results::clean(session& db) {
   const auto cap = static_cast<std::int64_t>(std::min<std::uint64_t>(driver_.lim().result_cap_bytes, INT64_MAX));
   clean_at_ = driver_.now() + kCleanEvery;
   try {
-    has_more_to_clean_ = db.call("v1_clean", {cap, std::exchange(has_more_to_clean_, false)}).first().flag(0);
+    const rows answer = db.call("v1_clean", {cap, std::exchange(has_more_to_clean_, false)});
+    has_more_to_clean_ = answer.first().flag(0);
+    if (answer.first().is_null(0)) drop_warning_.log(driver_.events(), driver_.lim());
   } catch (const sql_error&) {  // NOLINT(bugprone-empty-catch): a sender may lack the right, and a worker does it
   }
   if (has_more_to_clean_) clean_at_ = driver_.now();

@@ -14,6 +14,7 @@
 
 #include "transports/postgresql/driver/driver.hpp"
 #include "transports/postgresql/driver/requests.hpp"
+#include "transports/result_cap.hpp"
 
 namespace leveret::core::postgresql {
 
@@ -78,6 +79,7 @@ class results final : public activity {
   std::atomic<bool> cleans_{false};
   time_point clean_at_;
   bool has_more_to_clean_ = false;
+  drop_warning drop_warning_;
   std::deque<kept> kept_;
 };
 

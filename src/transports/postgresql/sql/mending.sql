@@ -46,7 +46,7 @@ BEGIN
     'ready (xid)', 'ready (msg) WHERE msg <> seq', 'delayed (xid)', 'delayed (queue, due, msg) WHERE NOT parked',
     'delayed (queue, msg) WHERE parked', 'delayed (job) WHERE job IS NOT NULL', 'delayed (gate) WHERE ticket = ''''',
     'delayed (gate, msg) WHERE ticket <> ''''', 'leased (queue, seq) WHERE ordered', 'result (reply, xid, n)',
-    'result (id)', 'dead (id)', 'once (expires)', 'gate (expires) WHERE expires IS NOT NULL',
+    'result (id)', 'result (expires)', 'dead (id)', 'once (expires)', 'gate (expires) WHERE expires IS NOT NULL',
     'gate (job) WHERE job <> ''''', 'gate (owner) WHERE owner <> ''''', 'fact (revision) WHERE value IS NULL',
     'report (expires)', 'staged (expires)', 'delayed (gate, entries, msg) WHERE ticket <> '''' AND entries > 0']
   LOOP

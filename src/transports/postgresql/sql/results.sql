@@ -9,15 +9,14 @@ BEGIN
   PERFORM commit_durably(), store_results(results);
 END $$;
 
+-- Also those that have expired and are still stored, so that they can be erased.
 CREATE OR REPLACE FUNCTION v1_fetch(ids bytea[])
 RETURNS TABLE (id bytea, reply bytea, first_line bigint, last_line bigint, data bytea) LANGUAGE plpgsql AS $$
-DECLARE
-  now bigint := now_ms();
 BEGIN
   RETURN QUERY
   SELECT r.id, r.reply, r.first_line, r.last_line, r.data
   FROM unnest(ids) WITH ORDINALITY wanted (id, nth),
-       LATERAL (SELECT * FROM result x WHERE x.id = wanted.id AND x.expires > now OFFSET 0) r
+       LATERAL (SELECT * FROM result x WHERE x.id = wanted.id OFFSET 0) r
   ORDER BY wanted.nth, r.n;
 END $$;
 
@@ -106,17 +105,63 @@ BEGIN
   RETURN NEXT;
 END $$;
 
--- Removes up to 5,000 expired rows of each kind, and above `cap_bytes` the oldest records of finished jobs, then the
--- oldest results. Returns true if there may be more; then call it with `goes_on`. Otherwise it does nothing if any
--- program has cleaned in the last seconds.
+-- Drops the oldest results until `excess` bytes are free, or until it has passed `step` rows. Only rows up to the number
+-- `counted` count. result_cap.hpp describes the key `dropped results`.
+--
+-- A search finds a job by its record, and the jobs of a message share one. So a record waits for the results of other
+-- lines, and goes with the last result of its message, as do the steps and the progress of these jobs. Ten results are
+-- enough to tell: an id that is used again and again has many, all of line 1.
+CREATE OR REPLACE FUNCTION drop_early(excess bigint, counted bigint, step bigint, OUT freed bigint, OUT more boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+  now bigint := now_ms();
+  so_far bigint[] := (SELECT string_to_array(encode(value, 'escape'), ' ') FROM once
+                      WHERE key = 'dropped results' AND expires + 0 > now);
+  passed bigint := coalesce(so_far[3], 0);
+  r record;
+  recorded bytea;  -- the message of the last row, if that was a record; its result may come next
+  numbers bigint[];
+BEGIN
+  freed := 0;
+  FOR r IN SELECT n, first_line, is_record, CASE WHEN is_record THEN substr(id, length('record ') + 1) ELSE id END AS id
+           FROM result, LATERAL (SELECT reply = 'leveret.records') kind (is_record)
+           WHERE n > passed AND n <= counted ORDER BY n LIMIT step + 1 LOOP
+    EXIT WHEN (step <= 0 OR freed >= excess) AND (r.is_record OR r.id IS DISTINCT FROM recorded);
+    recorded := CASE WHEN r.is_record THEN r.id END;
+    passed := r.n;
+    step := step - 1;
+    CONTINUE WHEN r.is_record AND EXISTS (
+      SELECT FROM (SELECT first_line FROM result WHERE id = r.id LIMIT 10) x WHERE x.first_line <> r.first_line);
+    numbers := ARRAY[r.n];
+    IF NOT r.is_record AND NOT EXISTS (SELECT FROM result WHERE id = r.id AND n <> r.n) THEN
+      numbers := numbers || ARRAY(SELECT n FROM result WHERE id = convert_to('record' || chr(9), 'UTF8') || r.id);
+      -- The character behind "/" is "0".
+      DELETE FROM report WHERE kind = 'progress' AND id > r.id || '/' AND id < r.id || '0';
+      DELETE FROM once WHERE key > 'progress of ' || r.id || '/' AND key < 'progress of ' || r.id || '0';
+      UPDATE gate SET expires = now WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM gate WHERE job <> '' AND job > r.id || '/' AND job < r.id || '0'
+          AND expires + 0 <= now + 86400000 FOR UPDATE SKIP LOCKED));
+    END IF;
+    WITH gone AS (DELETE FROM result WHERE n = ANY (numbers) RETURNING n, octet_length(data) AS bytes)
+    SELECT freed + coalesce(sum(bytes), 0) INTO freed FROM gone WHERE n <= counted;
+  END LOOP;
+  more := step <= 0 AND freed < excess;
+  INSERT INTO once
+  VALUES ('dropped results', concat_ws(' ', coalesce(so_far[1], 0) + freed, now, passed)::bytea, now + 7 * 86400000)
+  ON CONFLICT (key) DO UPDATE SET value = excluded.value, expires = excluded.expires;
+END $$;
+
+-- Removes up to 5,000 expired rows of each kind, and results above the cap, which is `cap_bytes` unless one was set.
+-- Returns true if there may be more; then call it with `goes_on`. Otherwise it does nothing if any program has cleaned
+-- in the last seconds. Returns null instead of false if the cap has just dropped something.
 CREATE OR REPLACE FUNCTION v1_clean(cap_bytes bigint, goes_on boolean) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
   step CONSTANT bigint := 5000;
   month CONSTANT bigint := 30 * 86400000::bigint;
   now bigint := now_ms();
   c cleaning;
-  r record;
-  numbers bigint[] := '{}';
+  cap bigint := coalesce((SELECT encode(value, 'escape')::bigint FROM once WHERE key = 'cap on results'), cap_bytes);
+  freed bigint;
   removed bigint;
   sent_to text;
   more boolean;
@@ -134,22 +179,15 @@ BEGIN
     c.seen := greatest(c.seen, (SELECT max(n) FROM result));
     c.time := now;
   END IF;
-  FOR r IN SELECT n, expires, octet_length(data) AS bytes FROM result
-           WHERE reply = 'leveret.records' AND n <= c.counted ORDER BY xid, n LIMIT step LOOP
-    EXIT WHEN r.expires > now AND c.result_bytes <= cap_bytes;
-    numbers := numbers || r.n;
-    c.result_bytes := greatest(c.result_bytes - r.bytes, 0);
-  END LOOP;
-  DELETE FROM result WHERE n = ANY (numbers);
-  more := cardinality(numbers) = step;
-  numbers := '{}';
-  FOR r IN SELECT n, expires, octet_length(data) AS bytes FROM result WHERE n <= c.counted ORDER BY n LIMIT step LOOP
-    EXIT WHEN r.expires > now AND (more OR c.result_bytes <= cap_bytes);
-    numbers := numbers || r.n;
-    c.result_bytes := greatest(c.result_bytes - r.bytes, 0);
-  END LOOP;
-  DELETE FROM result WHERE n = ANY (numbers);
-  more := more OR cardinality(numbers) = step;
+  WITH gone AS (
+    DELETE FROM result WHERE n = ANY (ARRAY(SELECT n FROM result WHERE expires <= now ORDER BY expires LIMIT step))
+    RETURNING n, octet_length(data) AS bytes)
+  SELECT count(*) = step, greatest(c.result_bytes - coalesce(sum(bytes) FILTER (WHERE n <= c.counted), 0), 0)
+  INTO more, c.result_bytes FROM gone;
+  IF NOT more AND c.result_bytes > cap THEN
+    SELECT * INTO freed, more FROM drop_early(c.result_bytes - cap, c.counted, step / 5);
+    c.result_bytes := greatest(c.result_bytes - freed, 0);
+  END IF;
   UPDATE cleaning SET time = c.time, result_bytes = c.result_bytes, counted = c.counted, seen = c.seen;
 
   WITH gone AS (
@@ -178,6 +216,8 @@ BEGIN
     WHERE time + month < now AND time + month < least(now, (SELECT stored FROM body ORDER BY msg LIMIT 1))));
   GET DIAGNOSTICS removed = ROW_COUNT;
   more := let_out_told(step) OR more;
-  RETURN clean_gates(now, step) OR more OR removed = step;
+  more := clean_gates(now, step) OR more OR removed = step;
+  RETURN CASE WHEN more OR NOT EXISTS (
+    SELECT FROM once WHERE key = 'dropped results' AND expires + 0 >= c.time + 7 * 86400000) THEN more END;
 END $$;
 -- )sql"

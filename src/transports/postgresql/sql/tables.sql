@@ -188,10 +188,14 @@ BEGIN
   END IF;
 END new_tables;
 
--- A schema of an earlier release lacks this index. IF NOT EXISTS would lock the table each time.
+-- A schema of an earlier release lacks these indexes. IF NOT EXISTS would lock the table each time.
 IF NOT EXISTS (SELECT FROM pg_index WHERE indrelid = 'delayed'::regclass
                AND strpos(replace(pg_get_indexdef(indexrelid), '"', ''), '(gate, entries, msg)') > 0) THEN
   CREATE INDEX ON delayed (gate, entries, msg) WHERE ticket <> '' AND entries > 0;
+END IF;
+IF NOT EXISTS (SELECT FROM pg_index WHERE indrelid = 'result'::regclass
+               AND strpos(replace(pg_get_indexdef(indexrelid), '"', ''), '(expires)') > 0) THEN
+  CREATE INDEX ON result (expires);
 END IF;
 -- The same for the number of permits that a row stands for.
 IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'rest'::regclass AND attname = 'cost') THEN

@@ -81,6 +81,7 @@ CREATE TABLE leader(
 /// messages.
 constexpr const char* kLaterIndexes =
     "CREATE INDEX IF NOT EXISTS dead_by_id ON dead(id);"
+    "CREATE INDEX IF NOT EXISTS result_by_expires ON result(expires);"
     "CREATE INDEX IF NOT EXISTS delayed_batches ON delayed(queue, jobs) WHERE jobs > 1";
 constexpr int kIndexPatienceMs = 100;
 
@@ -113,7 +114,7 @@ constexpr named_sql kHot[] = {
     {"add result", sql::kAddResult},
     {"results for a reply", sql::kResultsFor},
     {"results of a message", sql::kResultsOf},
-    {"oldest results", sql::kOldestResults},
+    {"expired results", sql::kExpiredResults},
     {"drop result", sql::kDropResult},
     {"add dead", sql::kAddDead},
     {"dead", sql::kDead},
@@ -226,7 +227,9 @@ void upgrade(connection& db) {
 }
 
 void add_indexes(connection& db) {
-  if (db.integer("SELECT count(*) FROM sqlite_schema WHERE name IN ('dead_by_id', 'delayed_batches')") == 2) return;
+  const char* const present =
+      "SELECT count(*) FROM sqlite_schema WHERE name IN ('dead_by_id', 'result_by_expires', 'delayed_batches')";
+  if (db.integer(present) == 3) return;
   db.execute("PRAGMA wal_autocheckpoint = 0");  // see store::try_checkpoint
   db.busy_timeout(kIndexPatienceMs);
   try {

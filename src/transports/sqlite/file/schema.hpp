@@ -16,7 +16,7 @@
 ///     delayed    (due, msg)
 ///     leased     (owner, msg): `lease` is the fencing token, which a settlement must name
 ///     body       msg; `id` is unique in its queue while the message exists, so sending it again has no effect
-///     result     n; by reply address in order of n, and by message id. Records of finished jobs are here too
+///     result     n; by reply address in order of n, by message id, and by `expires`. Records are here too
 ///     dead       n; by queue in order of n, and by job id
 ///     owner      a transport with leases: how other transports see whether it is alive (bell.hpp)
 ///     consumer   the subscriptions of an owner
@@ -88,9 +88,7 @@ inline constexpr const char* kResultsFor =
     "SELECT n, id, first_line, last_line, data FROM result WHERE reply = ?1 AND n > ?2 ORDER BY n LIMIT ?3";
 inline constexpr const char* kResultsOf =
     "SELECT reply, id, first_line, last_line, data FROM result WHERE id = ?1 ORDER BY n";
-inline constexpr const char* kOldestResults = "SELECT n, expires, length(data) FROM result ORDER BY n LIMIT ?1";
-inline constexpr const char* kOldestRecords =
-    "SELECT n, expires, length(data) FROM result WHERE reply = 'leveret.records' ORDER BY n LIMIT ?1";
+inline constexpr const char* kExpiredResults = "SELECT n, length(data) FROM result WHERE expires <= ?1 LIMIT ?2";
 inline constexpr const char* kDropResult = "DELETE FROM result WHERE n = ?1";
 inline constexpr const char* kAddDead = "INSERT INTO dead(n, queue, id, record) VALUES(?1, ?2, ?3, ?4)";
 inline constexpr const char* kDead = "SELECT n, id, record FROM dead WHERE queue = ?1 AND n > ?2 ORDER BY n LIMIT ?3";

@@ -77,6 +77,7 @@ constexpr root kRoots[] = {
     {"fact_removed", 0, 26, 0, 0},
     {"dead_by_id", 0, 0, 0, 0},
     {"delayed_batches", 0, 0, 0, 0},
+    {"result_by_expires", 0, 0, 0, 0},
 };
 constexpr const char* kGateNames[] = {"gate",
                                       "sqlite_autoindex_gate_1",

@@ -164,10 +164,12 @@ class store {
 
   // Results and dead jobs.
   void add_result(const result_chunk& r, unix_ms now);
-  /// Drops records, then results, that have expired or exceed the size limit, oldest first, in limited steps. Returns
-  /// true if there may be more.
+  /// Drops results and records that have expired, and above the cap the oldest ones, in limited steps
+  /// (store_results.cpp). Returns true if there may be more.
   bool trim_results(unix_ms now, std::size_t limit);
   [[nodiscard]] bool results_to_trim(unix_ms now);
+  /// Whether the cap has dropped something since the last call.
+  [[nodiscard]] bool take_dropped_early() noexcept { return std::exchange(has_dropped_early_, false); }
   void add_dead(const dead_job& job);
   /// Results for an address behind `cursor`, up to about `bytes`. Moves the cursor.
   [[nodiscard]] std::vector<result_chunk> results_for(const std::string& reply, std::int64_t& cursor, std::size_t limit,
@@ -271,6 +273,10 @@ class store {
   /// Secures everything that was committed before an fsync failed. Returns false if another connection is reading or
   /// writing; then try again.
   [[nodiscard]] bool renew_log();
+  [[nodiscard]] std::int64_t result_cap(unix_ms now);
+  /// Drops the results that a query finds as `n` and size, and returns their number.
+  std::size_t drop_results(rows found);
+  [[nodiscard]] bool drop_early(std::int64_t down_to, unix_ms now, std::size_t limit);
   void load_state();
   std::int64_t next_seq();
   /// The last number that any process has used. Every later number, of any process, is greater.
@@ -307,6 +313,9 @@ class store {
   std::int64_t checkpoint_bytes_ = 0;
   std::string path_;
   std::uint64_t rings_ = 0;
+  bool finds_expired_fast_ = true;  // false: the file lacks the index, so only `results_to_trim` searches
+  bool has_expired_results_ = false;
+  bool has_dropped_early_ = false;
   std::chrono::steady_clock::time_point next_control_trim_;
   unix_ms next_cancelled_trim_ = 0;
 
@@ -329,7 +338,7 @@ class store {
   statement add_body_, add_ready_, add_delayed_, first_due_, due_, drop_delayed_, first_ready_, ready_, drop_ready_,
       running_;
   statement add_lease_, has_lease_, drop_lease_, leases_of_, drop_lease_of_, drop_body_, body_;
-  statement add_result_, results_for_, results_of_, oldest_results_, oldest_records_, drop_result_;
+  statement add_result_, results_for_, results_of_, expired_results_, drop_result_;
   statement add_dead_, dead_, oldest_dead_, drop_dead_, ready_up_to_, delayed_after_;
   statement add_owner_, move_owner_, has_owner_, drop_owner_, owners_, set_consumer_, drop_consumer_;
   statement drop_consumers_of_, consumers_, all_queues_, one_queue_, held_jobs_, more_delayed_jobs_, due_jobs_;

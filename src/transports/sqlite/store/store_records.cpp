@@ -82,34 +82,6 @@ void store::add_result(const result_chunk& r, unix_ms now) {
   if (is_group_reply(r.reply)) gates_.note_ends(r, now);
 }
 
-bool store::results_to_trim(unix_ms now) {
-  const auto has_expired = [now](statement& oldest) {
-    rows r = oldest.query(std::int64_t{1});
-    return r.next() && r.integer(1) <= now;
-  };
-  return has_expired(oldest_records_) || has_expired(oldest_results_);
-}
-
-bool store::trim_results(unix_ms now, std::size_t limit) {
-  load_state();
-  const auto cap = static_cast<std::int64_t>(std::min<std::uint64_t>(options_.result_cap_bytes, INT64_MAX));
-  for (statement* const oldest : {&oldest_records_, &oldest_results_}) {
-    std::vector<std::int64_t> drop;
-    {
-      rows r = oldest->query(static_cast<std::int64_t>(limit));
-      while (r.next()) {
-        if (r.integer(1) > now && result_bytes_ <= cap) break;
-        drop.push_back(r.integer(0));
-        result_bytes_ -= r.count(2);
-      }
-    }
-    for (const std::int64_t n : drop) drop_result_.run(n);
-    if (!drop.empty()) state_changed_ = true;
-    if (drop.size() == limit) return true;
-  }
-  return false;
-}
-
 void store::add_dead(const dead_job& job) {
   const queue_key queue = declare(job.queue);
   add_dead_.run(next_seq(), queue, job.id, job.record);

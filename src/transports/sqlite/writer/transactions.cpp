@@ -15,7 +15,7 @@ constexpr std::size_t kTransactionBytes = 8u << 20;
 constexpr std::chrono::milliseconds kTurnPatience{1000};
 constexpr std::chrono::milliseconds kSayLocked{50};
 constexpr std::chrono::milliseconds kSayAgain{200};
-constexpr std::chrono::seconds kTrimLook{60};
+constexpr std::chrono::seconds kTrimLook{5};
 
 std::size_t bytes_of(const write_op& op) {
   if (const auto* gates = std::get_if<change_gates_op>(&op)) return gates->bytes;
@@ -226,6 +226,7 @@ void transactions::step(write_op& op) {
 void transactions::committed() {
   shared_.answer(offer_fate::stored, commit_took_);
   file_.status.committed();
+  if (file_.db.take_dropped_early()) drop_warning_.log(file_.events, limits_);
   const std::uint64_t rings = file_.db.take_rings();
   file_.here.ring(rings);
   subs_.note_rings(rings);

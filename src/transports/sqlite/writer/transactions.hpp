@@ -9,6 +9,7 @@
 #include <string>
 #include <utility>
 
+#include "transports/result_cap.hpp"
 #include "transports/sqlite/writer/deliveries.hpp"
 #include "transports/sqlite/writer/shared_commits.hpp"
 #include "transports/sqlite/writer/waiting_acks.hpp"
@@ -86,6 +87,7 @@ class transactions {
   std::size_t in_transaction_ = 0;           // the number of them in the running transaction
   std::chrono::nanoseconds commit_took_{0};  // the last synced one
   bool published_ = false;
+  drop_warning drop_warning_;
   bool trim_ = false;
   bool trim_gates_ = false;
   steady::time_point next_trim_look_;
