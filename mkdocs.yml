@@ -95,6 +95,7 @@ nav:
       - systems.md
       - checking-deployments.md
       - monitoring.md
+      - retention.md
       - sqlite.md
       - postgresql.md
       - rabbitmq.md
