@@ -87,7 +87,7 @@ struct transport_limits {
   /// such limit.
   std::uint32_t ack_flush_commits = 8;
   std::chrono::seconds result_ttl{86'400};
-  std::uint64_t result_cap_bytes = 1ull << 30;  ///< for results and records together; above it, records go first
+  std::uint64_t result_cap_bytes = 1ull << 30;  ///< for results and records together; see result_cap.hpp
   /// How long records stay. Results stay at least as long. 0: no records. Nullopt: `result_ttl`, but no records in
   /// Redis, which has them in memory.
   std::optional<std::chrono::seconds> keep_finished;

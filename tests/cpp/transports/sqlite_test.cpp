@@ -47,7 +47,7 @@ TEST(sqlite, no_statement_that_runs_per_message_or_per_wake_scans_or_sorts) {
   EXPECT_GT(plans.size(), 30u);
   for (const auto& [name, plan] : plans) {
     // Walking an index or a table from its one end is a SCAN too; those are bounded by their LIMIT and named here.
-    const bool walks = name == "first due" || name == "oldest results" || name == "last fact";
+    const bool walks = name == "first due" || name == "last fact";
     if (!walks) {
       EXPECT_EQ(plan.find("SCAN"), std::string::npos) << name << ":\n" << plan;
     }

@@ -78,6 +78,8 @@ def test_a_result_arrives_when_it_commits_after_a_later_one(site):
     with site.new_app().worker():
         first = note.send(site.file, 0)
         until(lambda: site.count("held WHERE is_called") == 1, "the first result waits for its commit")
+        with pytest.raises(TimeoutError):
+            first.result(0.1)  # the sender has asked for all its results, so it watches its address
         with site.new_app().worker():
             assert note.send(site.file, 1).result(PATIENCE) == 1
             assert site.count(RESULTS) == 1
