@@ -1,6 +1,7 @@
 #include "transports/with_store/deduplicated_dead_jobs.hpp"
 
 #include <chrono>
+#include <cstdlib>
 #include <memory>
 #include <mutex>
 #include <optional>
@@ -8,8 +9,10 @@
 #include <unordered_map>
 #include <utility>
 
+#include "codec/id_since.hpp"
 #include "transports/markers.hpp"
 #include "transports/replayed.hpp"
+#include "transports/stored_jobs.hpp"
 
 namespace leveret::core {
 namespace {
@@ -44,13 +47,23 @@ struct replay_claim : std::enable_shared_from_this<replay_claim> {
 
   void on_reserved(store_claims::reserved answer) {
     reserved = std::move(answer);
-    if (reserved.publish) return prepare();
+    if (reserved.publish) return check_last_success();
     if (reserved.outcome.status != publish_status::accepted) return then(replay_verdict::stay, reserved.outcome.why);
     store.fetch({dead.id.substr(0, dead.id.rfind('/'))},
                 [self = shared_from_this()](std::vector<result_chunk> ends, const maybe_failure& why) {
                   if (why) return self->then(replay_verdict::stay, why);
                   has_kept_its_id(self->dead, std::move(ends)) ? self->prepare() : self->stay();
                 });
+  }
+  void check_last_success() {
+    const auto on_read = [self = shared_from_this()](const std::string& since, const maybe_failure& why) {
+      const bool is_later =
+          std::strtoll(since.c_str(), nullptr, 10) > id_since(read_dead_record(self->dead.record).line);
+      if (!why && !is_later) return self->prepare();
+      self->settle(publish_status::refused,
+                   [self, why] { why ? self->then(replay_verdict::stay, why) : self->stay(); });
+    };
+    store.exchange({store_claims::success_key(reserved.what.key), {}, {}, {}}, on_read);
   }
   void prepare() {
     fate.prepare([self = shared_from_this()](replay_verdict verdict, const maybe_failure& why) {

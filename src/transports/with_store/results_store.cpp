@@ -186,10 +186,8 @@ class storing_transport final : public forwarding_transport, parts::result_store
   // before the acknowledgement too: if a worker dies in between, the job runs again without a key, and no key is left
   // without a job.
   void release_key(portion what, const std::shared_ptr<settling>& all) {
-    std::vector<claimed_key> keys;
-    for (const settlement& s : what.settlements) keys.insert(keys.end(), s.released.begin(), s.released.end());
     auto waiting = std::make_shared<portion>(std::move(what));
-    claims_.release_key(keys, [this, waiting, all](const maybe_failure& why) {
+    claims_.release_keys(waiting->settlements, [this, waiting, all](const maybe_failure& why) {
       portion free;
       for (std::size_t i = 0; i < waiting->places.size(); ++i) {
         if (why && !waiting->settlements[i].released.empty()) {

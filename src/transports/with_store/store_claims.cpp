@@ -5,12 +5,16 @@
 #include <utility>
 
 #include "base/faults.hpp"
+#include "codec/id_since.hpp"
+#include "codec/result_lines.hpp"
 
 namespace leveret::core {
 namespace {
 
 constexpr std::chrono::milliseconds kFirstPause{10};
 constexpr std::chrono::milliseconds kLongestPause{200};
+
+constexpr std::chrono::minutes kSuccessStays{10};
 
 constexpr char kSending = '?';
 
@@ -23,6 +27,20 @@ std::string job_of(const std::string& value) {
   std::string_view message;
   std::uint32_t line = 0;
   return split_job_id(job, message, line) && line == 1 ? job : std::string();
+}
+
+/// The `id_since` of the job that has the key of a chosen id, if it has succeeded. Otherwise 0.
+unix_ms succeeded_since(const claimed_key& key, const settlement& s) {
+  for (const result_chunk& each : s.results) {
+    if (key_of_id(each.id) != key.key) continue;
+    result_chunk end = each;
+    unix_ms since = take_mark(end);
+    read_results(end.data, [&since](std::uint32_t, const job_result& job) {
+      if (job.state != job_state::succeeded) since = 0;
+    });
+    return since;
+  }
+  return 0;
 }
 
 }  // namespace
@@ -195,7 +213,17 @@ void store_claims::settle(const reserved& r, const publish_outcome& published, s
                   [then = std::move(then)](const std::string&, const maybe_failure&) { then(); });
 }
 
-void store_claims::release_key(const std::vector<claimed_key>& keys, std::function<void(maybe_failure)> then) {
+void store_claims::overwrite(const exchanged_value& what, const std::function<void(maybe_failure)>& then) {
+  store_.exchange(what, [this, what, then](const std::string& value, maybe_failure why) {
+    why || value == what.value ? then(std::move(why)) : overwrite({what.key, value, what.value, what.ttl}, then);
+  });
+}
+
+void store_claims::release_keys(const std::vector<settlement>& settlements, std::function<void(maybe_failure)> then) {
+  std::vector<std::pair<claimed_key, unix_ms>> keys;
+  for (const settlement& s : settlements) {
+    for (const claimed_key& key : s.released) keys.emplace_back(key, succeeded_since(key, s));
+  }
   if (keys.empty()) {
     then(std::nullopt);
     return;
@@ -206,20 +234,25 @@ void store_claims::release_key(const std::vector<claimed_key>& keys, std::functi
     std::function<void(maybe_failure)> then;
   };
   const auto answers = std::make_shared<all>(all{keys.size(), {}, std::move(then)});
-  for (const claimed_key& key : keys) {
+  for (const auto& each : keys) {
+    const claimed_key& key = each.first;
     const auto done = [answers](maybe_failure why) {
       if (why && !answers->first) answers->first = std::move(why);
       if (--answers->open == 0) answers->then(std::move(answers->first));
     };
-    if (!key.cancelled) {
-      release_one(key, sent_value(key.job), done);
-      continue;
+    const auto release = [this, key, done](maybe_failure why) {
+      why ? done(std::move(why)) : release_one(key, sent_value(key.job), done);
+    };
+    if (key.cancelled) {
+      store_.exchange({released_note(key.key), {}, {}, {}},
+                      [release, done](const std::string& marker, maybe_failure why) {
+                        marker.empty() ? release(std::move(why)) : done(std::move(why));
+                      });
+    } else if (each.second != 0) {
+      overwrite({success_key(key.key), {}, std::to_string(each.second), kSuccessStays}, release);
+    } else {
+      release({});
     }
-    store_.exchange({released_note(key.key), {}, {}, {}},
-                    [this, key, done](const std::string& marker, maybe_failure why) {
-                      if (why || !marker.empty()) return done(std::move(why));
-                      release_one(key, sent_value(key.job), done);
-                    });
   }
 }
 

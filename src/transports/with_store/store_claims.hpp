@@ -29,6 +29,9 @@ class store_claims {
   /// In front of the job's id in the value of a key whose message is stored.
   static constexpr char kSent = '!';
 
+  /// An id is free before its job's result is stored. So this key has the `id_since` of the last success with the id.
+  [[nodiscard]] static std::string success_key(const std::string& key_of_id) { return "succeeded:" + key_of_id; }
+
   store_claims(backend& store, loop& l, const transport_limits& lim);
 
   /// The reservation for a message.
@@ -45,8 +48,8 @@ class store_claims {
   /// Records whether the message was published: the key belongs to its job, or is free again. If the outcome is
   /// unknown, the value stays unchanged.
   void settle(const reserved& r, const publish_outcome& published, std::function<void()> then);
-  /// Releases keys. Passes on the first failure.
-  void release_key(const std::vector<claimed_key>& keys, std::function<void(maybe_failure)> then);
+  /// Releases the keys of settlements. Passes on the first failure.
+  void release_keys(const std::vector<settlement>& settlements, std::function<void(maybe_failure)> then);
   /// Frees the chosen id of a job that was cancelled.
   void release_id(const cancellation& job, const std::function<void(maybe_failure)>& then);
 
@@ -63,6 +66,7 @@ class store_claims {
   void wait(const attempt_ptr& a, const std::string& value, const std::string& job);
   void end(const attempt_ptr& a, reserved r);
   void refuse(const attempt_ptr& a, errc code, const std::string& why);
+  void overwrite(const exchanged_value& what, const std::function<void(maybe_failure)>& then);
   void release_one(const claimed_key& key, const std::string& expected, const std::function<void(maybe_failure)>& then);
   [[nodiscard]] std::string new_value(const std::string& job);
 
