@@ -92,8 +92,8 @@ def is_meant(job: Job, text: str, tasks: Mapping[str, Any]) -> bool | None:
     if own := [(key, each) for key, each in arguments if key is not None and key.casefold() == name]:
         # A field with that name in another argument may be about something else.
         return name in with_value and (name in _names_with(value, _fields(own)) or None)
-    if name in with_value:
-        return True
+    if name in with_value:  # a value without a name may be the argument with this one
+        return all(key is not None for key, _ in fields) or None
     if None in with_value:
         return None
     if any(key == name for key, _ in fields) or _written(text)[1:-1] not in _written(job.arguments):
