@@ -97,7 +97,8 @@ class OldDead:
             times = enumerate((each.time for each in records), 1)
             old = max((place for place, died in times if died is not None and died < before), default=0)
             for (at, _), each in zip(entries[:old], records, strict=False):
-                if each.task in tasks or each.queue in queues:
+                # A pass through RabbitMQ's dead jobs that ended early has changed their order.
+                if (each.time or 0) < before and (each.task in tasks or each.queue in queues):
                     yield at, each.id
             more = more and old > 0
             cursor = entries[-1][0] if entries else ""
