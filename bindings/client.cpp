@@ -205,7 +205,7 @@ void init_client(nb::module_& m) {
   init_transaction(m, client);
   init_send_many(client);
   init_gates(m, client);
-  init_ending(client);
+  init_ending(m, client);
   client
       .def(nb::init<const std::string&, double, std::size_t, double, bool, std::optional<std::int64_t>>(),
            nb::arg("url"), nb::arg("publish_deadline"), nb::arg("batch_bytes"), nb::arg("linger") = 0.0,
@@ -282,7 +282,6 @@ void init_client(nb::module_& m) {
           },
           nb::arg("queue"), nb::arg("ids"), nb::arg("enough"),
           "[(cursor, dead record as JSON)…] of the jobs with these ids. It may stop after `enough` different ids.")
-      .def("purge", blocking(&core::client::purge), nb::arg("queue"))
       .def("check_access", blocking(&core::client::check_access), nb::arg("queue"))
       .def(
           "browse",

@@ -6,6 +6,7 @@
 
 #include <array>
 #include <cstdint>
+#include <memory>
 #include <optional>
 #include <string>
 #include <utility>
@@ -15,22 +16,42 @@
 #include "client_handle.hpp"
 #include "gil.hpp"
 #include "sending/client.hpp"
-#include "sending/early_ender.hpp"
 #include "sending/job_eraser.hpp"
 
 namespace leveret::bindings {
+namespace {
 
-void init_ending(nb::class_<client_handle>& client) {
+/// Transports share the progress, and must not need Python's lock to release it.
+struct progress_handle {
+  core::shared_progress shared = std::make_shared<core::action_progress>();
+};
+
+core::shared_progress shared_of(const progress_handle* progress) {
+  return progress == nullptr ? nullptr : progress->shared;
+}
+
+}  // namespace
+
+void init_ending(nb::module_& m, nb::class_<client_handle>& client) {
   using texts = std::vector<std::string>;
+  nb::class_<progress_handle>(m, "ActionProgress", "Counts the jobs that a call changes, and stops it. For any thread.")
+      .def(nb::init<>())
+      .def_prop_ro("stopped", [](const progress_handle& self) { return self.shared->stopped.load(); })
+      .def_prop_rw(
+          "jobs", [](const progress_handle& self) { return self.shared->jobs.load(); },
+          [](const progress_handle& self, std::uint64_t jobs) { self.shared->jobs = jobs; })
+      .def("stop", [](const progress_handle& self) { self.shared->stopped = true; });
   client
       .def(
           "replay",
           [](const client_handle& self, const std::string& queue, const texts& ids, bool all, const texts& cursors,
-             std::optional<list_of<nb::str>> had_succeeded, std::optional<list_of<nb::str>> id_taken) {
+             std::optional<list_of<nb::str>> had_succeeded, std::optional<list_of<nb::str>> id_taken,
+             const progress_handle* progress) {
             texts left_out;
             texts staying;
-            const auto replayed = without_gil(
-                self, [&](core::client& c) { return c.replay(queue, ids, all, cursors, &left_out, &staying); });
+            const auto replayed = without_gil(self, [&](core::client& c) {
+              return c.replay(queue, ids, all, cursors, &left_out, &staying, shared_of(progress));
+            });
             if (id_taken) {
               for (const std::string& id : staying) id_taken->append(lossy_text(id));
             }
@@ -39,52 +60,58 @@ void init_ending(nb::class_<client_handle>& client) {
             return replayed;
           },
           nb::arg("queue"), nb::arg("ids"), nb::arg("all"), nb::arg("cursors") = texts(),
-          nb::arg("had_succeeded") = nb::none(), nb::arg("id_taken") = nb::none(),
+          nb::arg("had_succeeded") = nb::none(), nb::arg("id_taken") = nb::none(), nb::arg("progress") = nb::none(),
           "Puts dead jobs back into their queue. Returns their number. A job whose success is stored only loses its "
           "dead record, and its id is appended to `had_succeeded`. A job whose chosen id another job has stays dead, "
           "and is appended to `id_taken`.")
-      .def("drop_dead", blocking(&core::client::drop_dead), nb::arg("queue"), nb::arg("ids"), nb::arg("all"),
-           nb::arg("cursors") = texts(), "Removes dead jobs for good. Returns their number.")
+      .def(
+          "drop_dead",
+          [](const client_handle& self, const std::string& queue, const texts& ids, bool all, const texts& cursors,
+             const progress_handle* progress) {
+            return without_gil(
+                self, [&](core::client& c) { return c.drop_dead(queue, ids, all, cursors, shared_of(progress)); });
+          },
+          nb::arg("queue"), nb::arg("ids"), nb::arg("all"), nb::arg("cursors") = texts(),
+          nb::arg("progress") = nb::none(), "Removes dead jobs for good. Returns their number.")
       .def(
           "mark_done",
           [](const client_handle& self, const std::string& queue, const texts& ids, const std::string& result,
-             const texts& cursors, const std::string& value_type) {
+             const texts& cursors, const std::string& value_type, const progress_handle* progress) {
             const std::string value =
                 value_type.empty() ? result : R"({,"value_type":)" + value_type + R"(,"result":)" + result + "}";
-            return without_gil(self, [&](core::client& c) { return c.mark_done(queue, ids, value, cursors); });
+            return without_gil(
+                self, [&](core::client& c) { return c.mark_done(queue, ids, value, cursors, shared_of(progress)); });
           },
           nb::arg("queue"), nb::arg("ids"), nb::arg("result") = "null", nb::arg("cursors") = texts(),
-          nb::arg("value_type") = "",
+          nb::arg("value_type") = "", nb::arg("progress") = nb::none(),
           "Lets dead jobs succeed without running. `result` and its `value_type` are JSON. Returns their number.")
       .def(
           "erase",
           [](const client_handle& self, const texts& ids, const texts& queues,
-             const std::vector<std::pair<std::string, core::unix_ms>>& only) {
+             const std::vector<std::pair<std::string, core::unix_ms>>& only, const progress_handle* progress) {
             core::meant_jobs meant;
             for (const auto& [id, since] : only) meant[id].insert(since);
             const auto erase = [&](core::client& c) {
-              return meant.empty() ? c.erase(ids, queues) : core::job_eraser(c, meant).erase(ids, queues);
+              return core::job_eraser(c, meant, shared_of(progress)).erase(ids, queues);
             };
-            constexpr std::array kNames{"erased", "unfinished", "unknown"};
+            constexpr std::array kNames{"erased", "unfinished", "unknown", "skipped"};
             list_of<nb::str> out;
             for (const core::erase_outcome each : without_gil(self, erase)) {
               out.append(kNames.at(static_cast<std::size_t>(each)));
             }
             return out;
           },
-          nb::arg("ids"), nb::arg("queues") = texts(), nb::arg("only") = nb::tuple(),
+          nb::arg("ids"), nb::arg("queues") = texts(), nb::arg("only") = nb::tuple(), nb::arg("progress") = nb::none(),
           "Erases what is stored of finished jobs. Returns for each `erased`, `unfinished` or `unknown`. On RabbitMQ "
           "it looks for dead jobs only in `queues`. `only` has ids with an `id_since`: other jobs with these ids stay.")
       .def(
-          "purge_waiting",
-          [](const client_handle& self, const std::string& queue) {
-            return without_gil(self, [&](core::client& c) {
-              core::early_ender ender(c);
-              const std::uint64_t messages = ender.purge(queue);
-              return std::pair(messages, ender.purged_jobs());
-            });
+          "purge",
+          [](const client_handle& self, const std::string& queue, const progress_handle* progress) {
+            const core::shared_progress shared = progress == nullptr ? progress_handle().shared : progress->shared;
+            return without_gil(self, [&](core::client& c) { return c.purge(queue, shared); });
           },
-          nb::arg("queue"), "As `purge`, for waiting jobs. Returns the numbers of messages and of jobs.")
+          nb::arg("queue"), nb::arg("progress") = nb::none(),
+          "Removes waiting messages, and returns their number. `progress` counts their jobs.")
       .def("cancel", blocking(&core::client::cancel), nb::arg("ids"), nb::arg("terminate") = false,
            nb::arg("messages") = texts(),
            "Cancels jobs. Returns for each whether it ended immediately, or its worker was asked to end it. `messages` "

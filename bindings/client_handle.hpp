@@ -141,6 +141,6 @@ void init_send_many(nb::class_<client_handle>& client);
 /// The same for gates.
 void init_gates(nb::module_& m, nb::class_<client_handle>& client);
 /// The same for ending jobs by hand.
-void init_ending(nb::class_<client_handle>& client);
+void init_ending(nb::module_& m, nb::class_<client_handle>& client);
 
 }  // namespace leveret::bindings

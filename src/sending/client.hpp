@@ -16,6 +16,7 @@
 #include <unordered_set>
 #include <vector>
 
+#include "base/action_progress.hpp"
 #include "base/loop.hpp"
 #include "sending/coalescer.hpp"
 #include "transports/transport.hpp"
@@ -68,7 +69,8 @@ struct sending_query {
 enum class erase_outcome {
   erased,
   unfinished,  ///< nothing was changed
-  unknown      ///< nothing is stored. On a broker without `is_database` the job may wait
+  unknown,     ///< nothing is stored. On a broker without `is_database` the job may wait
+  skipped      ///< the action was stopped first
 };
 
 class batch_publisher;
@@ -140,7 +142,8 @@ class client {
                                       std::size_t enough);
   /// Removes the waiting messages of a queue, and returns their number. Their jobs end as cancelled, without a record.
   /// On RabbitMQ not those of an ordered queue that a worker consumes: they only vanish. `queue`.dead: as `drop_dead`.
-  [[nodiscard]] std::uint64_t purge(const std::string& queue);
+  [[nodiscard]] std::uint64_t purge(const std::string& queue,
+                                    const shared_progress& progress = std::make_shared<action_progress>());
   /// Throws refused, with the reason, if the URL's user may not use a queue with this name.
   void check_access(const std::string& queue);
   /// Waiting and running messages. Throws unsupported, not_found.
@@ -155,19 +158,23 @@ class client {
   /// A job whose success is stored does not run. Its dead record is removed, and its id is added to `had_succeeded`.
   /// A job whose chosen id another job has (`dead_fate::if_id_taken`) stays dead, and `id_taken` lists it.
   ///
-  /// Several dead jobs may have the same id. With `cursors`, only the jobs that were listed with them are meant.
+  /// Several dead jobs may have the same id. With `cursors`, only the jobs that were listed with them are meant,
+  /// and `ids` may be empty.
   [[nodiscard]] std::uint64_t replay(const std::string& queue, const std::vector<std::string>& ids, bool all,
                                      const std::vector<std::string>& cursors = {},
                                      std::vector<std::string>* had_succeeded = nullptr,
-                                     std::vector<std::string>* id_taken = nullptr);
+                                     std::vector<std::string>* id_taken = nullptr,
+                                     const shared_progress& progress = nullptr);
   /// Deletes dead jobs, chosen as for `replay`, with their lines in records, their steps and their progress. Their
   /// results stay. Returns how many. Throws not_found.
   [[nodiscard]] std::uint64_t drop_dead(const std::string& queue, const std::vector<std::string>& ids, bool all,
-                                        const std::vector<std::string>& cursors = {});
+                                        const std::vector<std::string>& cursors = {},
+                                        const shared_progress& progress = nullptr);
   /// Lets dead jobs, chosen as for `replay`, succeed without running. `result` is as for `append_result`. Returns how
   /// many. Throws not_found, and std::invalid_argument if the result is not JSON.
   [[nodiscard]] std::uint64_t mark_done(const std::string& queue, const std::vector<std::string>& ids,
-                                        const std::string& result, const std::vector<std::string>& cursors = {});
+                                        const std::string& result, const std::vector<std::string>& cursors = {},
+                                        const shared_progress& progress = nullptr);
   /// Erases the results, lines in records, dead records, steps and progress of those jobs that have finished. Answers
   /// in the order of `job_ids`. Without `is_database` it looks for dead records only in `queues`.
   [[nodiscard]] std::vector<erase_outcome> erase(const std::vector<std::string>& job_ids,

@@ -57,10 +57,10 @@ browse_page client::find_dead(const std::string& queue, const std::vector<std::s
       [&](transport& t, const auto& then) { t.dead().find_dead(queue, ids, enough, then); });
 }
 
-std::uint64_t client::purge(const std::string& queue) {
+std::uint64_t client::purge(const std::string& queue, const shared_progress& progress) {
   const abilities can = get_abilities();
-  if (!is_dead_queue(queue)) return early_ender(*this).purge(queue);
-  if (can.keeps_records || can.keeps_gates) return drop_dead(std::string(without_dead(queue)), {}, true);
+  if (!is_dead_queue(queue)) return early_ender(*this).purge(queue, progress);
+  if (can.keeps_records || can.keeps_gates) return drop_dead(std::string(without_dead(queue)), {}, true, {}, progress);
   return state_->wait_for<std::uint64_t>([&](transport& t, const auto& then) { t.purge(queue, then); });
 }
 

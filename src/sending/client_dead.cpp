@@ -20,16 +20,19 @@
 #include "sending/client_state.hpp"
 #include "sending/job_eraser.hpp"
 #include "transports/early_ends.hpp"
+#include "transports/replayed.hpp"
 #include "transports/stored_jobs.hpp"
 
 namespace leveret::core {
 namespace {
 
+constexpr std::size_t kDroppedAtOnce = 500;
+
 /// Tells which of the dead jobs that a transport offers are meant. It offers all if it gets no ids.
 auto meant_dead(const std::vector<std::string>& ids, bool all, const std::vector<std::string>& cursors) {
   const auto listed = std::make_shared<const std::unordered_set<std::string>>(cursors.begin(), cursors.end());
   return [listed, all, none = ids.empty()](const browse_entry& entry) {
-    return all || (!none && (listed->empty() || listed->count(entry.cursor) != 0));
+    return all || (listed->empty() ? !none : listed->count(entry.cursor) != 0);
   };
 }
 
@@ -37,9 +40,11 @@ auto meant_dead(const std::vector<std::string>& ids, bool all, const std::vector
 template <class T>
 class noted_by_cursor {
  public:
-  void note(const std::string& cursor, T value) {
+  /// Returns the number of values.
+  std::size_t note(const std::string& cursor, T value) {
     const std::lock_guard lock(mutex_);
     all_[cursor] = std::move(value);
+    return all_.size();
   }
   void forget(const std::string& cursor) {
     const std::lock_guard lock(mutex_);
@@ -120,7 +125,7 @@ message message_of_replay(const replayed_job& job) {
 
 std::uint64_t client::replay(const std::string& queue, const std::vector<std::string>& ids, bool all,
                              const std::vector<std::string>& cursors, std::vector<std::string>* had_succeeded,
-                             std::vector<std::string>* id_taken) {
+                             std::vector<std::string>* id_taken, const shared_progress& progress) {
   state& s = *state_;
   s.prepare({queue, 0, 0, false});
   const unix_ms asked = s.events.wall();
@@ -157,7 +162,7 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
   };
   const auto pass = [&](const std::vector<std::string>& only) {
     return s.wait_for<std::uint64_t>(
-        [&](transport& t, const auto& then) { t.dead().revise_dead(queue, only, decide, then); });
+        [&](transport& t, const auto& then) { t.dead().revise_dead(queue, only, watched(decide, progress), then); });
   };
   std::uint64_t removed = pass(all ? std::vector<std::string>() : ids);
   if (const std::vector<std::string> large = put_off->take(); !large.empty()) {
@@ -172,23 +177,34 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
 }
 
 std::uint64_t client::drop_dead(const std::string& queue, const std::vector<std::string>& ids, bool all,
-                                const std::vector<std::string>& cursors) {
-  const auto dropped = std::make_shared<noted_by_cursor<dropped_job>>();
-  const auto decide = [meant = meant_dead(ids, all, cursors), dropped](const browse_entry& entry) {
-    dead_fate fate;
-    fate.stays = !meant(entry);
-    if (!fate.stays) dropped->note(entry.cursor, {entry.id, id_since(read_dead_record(entry.record).line)});
-    return fate;
-  };
-  const auto removed = state_->wait_for<std::uint64_t>([&](transport& t, const auto& then) {
-    t.dead().revise_dead(queue, all ? std::vector<std::string>() : ids, decide, then);
-  });
-  job_eraser(*this).clear_dropped(dropped->take());
-  return removed;
+                                const std::vector<std::string>& cursors, const shared_progress& progress) {
+  // All jobs go in parts, so that little is left to clear when the action is stopped. The last part takes the rest.
+  const abilities can = get_abilities();
+  const bool has_parts = all && progress && (can.keeps_records || can.keeps_gates);
+  const std::uint64_t counted = has_parts ? stats(queue).at(0).dead.value_or(0) : 0;
+  for (std::uint64_t removed = 0;;) {
+    const bool is_part = removed + kDroppedAtOnce < counted;
+    const auto dropped = std::make_shared<noted_by_cursor<dropped_job>>();
+    const auto decide = [meant = meant_dead(ids, all, cursors), dropped, is_part](const browse_entry& entry) {
+      dead_fate fate;
+      fate.stays = !meant(entry);
+      if (fate.stays) return fate;
+      const unix_ms since = id_since(read_dead_record(entry.record).line);
+      fate.is_last = dropped->note(entry.cursor, {entry.id, since}) >= kDroppedAtOnce && is_part;
+      return fate;
+    };
+    const auto more = state_->wait_for<std::uint64_t>([&](transport& t, const auto& then) {
+      t.dead().revise_dead(queue, all ? std::vector<std::string>() : ids, watched(decide, progress), then);
+    });
+    job_eraser(*this).clear_dropped(dropped->take());
+    removed += more;
+    if (!is_part || more == 0 || progress->stopped) return removed;
+  }
 }
 
 std::uint64_t client::mark_done(const std::string& queue, const std::vector<std::string>& ids,
-                                const std::string& result, const std::vector<std::string>& cursors) {
+                                const std::string& result, const std::vector<std::string>& cursors,
+                                const shared_progress& progress) {
   std::string line;
   append_result(line, 1, result);
   line.pop_back();
@@ -228,7 +244,7 @@ std::uint64_t client::mark_done(const std::string& queue, const std::vector<std:
     return fate;
   };
   const auto removed = state_->wait_for<std::uint64_t>(
-      [&](transport& t, const auto& then) { t.dead().revise_dead(queue, ids, decide, then); });
+      [&](transport& t, const auto& then) { t.dead().revise_dead(queue, ids, watched(decide, progress), then); });
   std::vector<result_chunk> results;
   std::vector<result_chunk> records;
   gate_changes gates;

@@ -78,6 +78,7 @@ bool early_ender::try_to_take_out(const message_search& search) {
   std::vector<early_end> ends;
   std::vector<std::vector<std::string>> ids;
   auto of_message = lines.begin();
+  bool has_holder = false;
   for (const browsed_message& each : found.messages) {
     const message& m = each.msg;
     std::vector<waiting_job>& jobs = *of_message++;
@@ -102,6 +103,10 @@ bool early_ender::try_to_take_out(const message_search& search) {
       may_change = may_change && (job.ends || job.may_move());
     }
     if (own.empty()) continue;
+    if (spares_holders_ && wanted_.size() > 1 && permits_of(m) && each.until.gate.rfind("limit ", 0) != 0) {
+      if (!std::exchange(has_holder, true)) with_holders_.push_back(search);
+      continue;
+    }
     const bool needs_key = own.size() < jobs.size() || m.find_header(kHeaderEnded) != nullptr;
     if (!may_change || (needs_key && !can_.signs && m.find_header(kHeaderSignature) != nullptr)) {
       seen_.insert(own.begin(), own.end());
@@ -172,6 +177,8 @@ std::vector<bool> early_ender::cancel(const std::vector<cancellation>& jobs,
     in_parts(can_.keeps_gates ? unseen() : std::vector<std::string>(), [&](const job_places& part) {
       take_out({job_ids_of(part), likely_messages(part, s.stored_chunks(chunk_ids_of(part)))});
     });
+    spares_holders_ = false;
+    for (const message_search& search : with_holders_) take_out(search);
   } catch (const unsupported&) {  // an old schema of PostgreSQL; workers end the jobs
     has_looked = false;
   }
@@ -250,7 +257,7 @@ void early_ender::end_lost_children(const job_places& jobs) {
   }
 }
 
-std::uint64_t early_ender::purge_listed(const std::string& queue, std::uint64_t waiting) {
+std::uint64_t early_ender::purge_listed(const std::string& queue, std::uint64_t waiting, action_progress& progress) {
   client::state& s = *client_.state_;
   const unix_ms began = s.events.wall();
   std::uint64_t removed = 0;
@@ -259,7 +266,7 @@ std::uint64_t early_ender::purge_listed(const std::string& queue, std::uint64_t 
     before = removed;
     for (const message_state state : {message_state::parked, message_state::delayed, message_state::ready}) {
       browse_query query{queue, state, {}, {}, kPurgedAtOnce, false, true};
-      for (bool more = true; more;) {
+      for (bool more = true; more && !progress.stopped;) {
         const message_page page = client_.browse(query);
         std::vector<early_end> ends;
         std::vector<std::size_t> jobs;
@@ -275,7 +282,7 @@ std::uint64_t early_ender::purge_listed(const std::string& queue, std::uint64_t 
         for (std::size_t i = 0; i < made.size(); ++i) {
           if (!made[i]) continue;
           ++removed;
-          *purged_jobs_ += jobs[i];
+          progress.jobs += jobs[i];
         }
       }
     }
@@ -283,11 +290,11 @@ std::uint64_t early_ender::purge_listed(const std::string& queue, std::uint64_t 
   return removed;
 }
 
-std::uint64_t early_ender::purge(const std::string& queue) {
+std::uint64_t early_ender::purge(const std::string& queue, const shared_progress& progress) {
   client::state& s = *client_.state_;
   const auto purge_silently = [&] {
     const auto unread = s.wait_for<std::uint64_t>([&](transport& t, const auto& then) { t.purge(queue, then); });
-    *purged_jobs_ += unread;
+    progress->jobs += unread;
     return unread;
   };
   std::uint64_t removed = 0;
@@ -295,12 +302,12 @@ std::uint64_t early_ender::purge(const std::string& queue) {
     if (can_.has_transactions) client_.check_access(queue);  // a role that may only send may still end waiting jobs
     const queue_stats before = client_.stats(queue).at(0);
     if (can_.keeps_gates)
-      removed = purge_listed(queue, before.ready + before.delayed.value_or(0) + before.parked.value_or(0));
-    if (can_.is_database) return removed;
+      removed = purge_listed(queue, before.ready + before.delayed.value_or(0) + before.parked.value_or(0), *progress);
+    if (can_.is_database || progress->stopped) return removed;
     // Only one consumer gets the messages of an ordered queue.
     if (is_ordered(queue) && before.consumers.value_or(0) > 0) return removed + purge_silently();
     return removed + s.wait_for<std::uint64_t>([&](transport& t, const auto& then) {
-      purge_by_consuming(t, s.events, queue, then, purged_jobs_);
+      purge_by_consuming(t, s.events, queue, then, progress);
     });
   } catch (const error& e) {
     if (e.code() == errc::not_found && removed > 0) return removed;  // only the store has the queue

@@ -4,7 +4,6 @@
 
 #include <cstdint>
 #include <map>
-#include <memory>
 #include <string>
 #include <unordered_set>
 #include <vector>
@@ -22,10 +21,8 @@ class early_ender {
   /// As `client::cancel`, without children. All jobs have the same time.
   [[nodiscard]] std::vector<bool> cancel(const std::vector<cancellation>& jobs,
                                          const std::vector<std::string>& message_ids);
-  /// As `client::purge`, for waiting jobs.
-  [[nodiscard]] std::uint64_t purge(const std::string& queue);
-  /// The jobs of the purged messages. A message that it could not read counts as one.
-  [[nodiscard]] std::uint64_t purged_jobs() const { return *purged_jobs_; }
+  /// As `client::purge`, for waiting jobs. `progress` counts a message that it could not read as one job.
+  [[nodiscard]] std::uint64_t purge(const std::string& queue, const shared_progress& progress);
 
  private:
   /// Those of the jobs that catch this cancellation, with their `first_since`.
@@ -39,14 +36,16 @@ class early_ender {
   /// Ends children that nothing else would end, because their messages were removed without a word.
   void end_lost_children(const job_places& jobs);
   /// Of the messages that it can list. With `waiting` of them gone, those that are newer than the purge stay.
-  std::uint64_t purge_listed(const std::string& queue, std::uint64_t waiting);
+  std::uint64_t purge_listed(const std::string& queue, std::uint64_t waiting, action_progress& progress);
   std::vector<bool> make(std::vector<early_end> ends);
 
   client& client_;
   const abilities can_;
-  const std::shared_ptr<std::uint64_t> purged_jobs_ = std::make_shared<std::uint64_t>();
   unix_ms time_ = 0;
   bool terminates_ = false;
+  /// Jobs with permits end last. Otherwise their permits would let out wanted jobs, and workers would start those.
+  bool spares_holders_ = true;
+  std::vector<message_search> with_holders_;  ///< the searches that have found such jobs
   std::unordered_set<std::string> wanted_;
   std::unordered_set<std::string> ended_;
   std::unordered_set<std::string> seen_;   ///< in a message that it has not changed

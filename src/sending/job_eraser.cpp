@@ -10,6 +10,7 @@
 #include "message/ids.hpp"
 #include "sending/client_state.hpp"
 #include "transports/early_ends.hpp"
+#include "transports/replayed.hpp"
 
 namespace leveret::core {
 namespace {
@@ -105,10 +106,10 @@ std::set<std::string> job_eraser::remove_dead(const std::set<std::string>& queue
     removed->insert(dead.id);
     return dead_fate{false, {}};
   };
-  for (auto queue = queues.begin(); queue != queues.end() && !ids.empty(); ++queue) {
+  for (auto queue = queues.begin(); queue != queues.end() && !ids.empty() && !is_stopped(); ++queue) {
     try {
       client_.state_->wait_for<std::uint64_t>(
-          [&](transport& t, const auto& then) { t.dead().revise_dead(*queue, ids, decide, then); });
+          [&](transport& t, const auto& then) { t.dead().revise_dead(*queue, ids, watched(decide, progress_), then); });
     } catch (const not_found&) {  // NOLINT(bugprone-empty-catch): a queue that does not exist has no dead jobs
     }
   }
@@ -159,6 +160,7 @@ std::vector<erase_outcome> job_eraser::erase(const std::vector<std::string>& job
   stored_jobs all;
   std::vector<std::string> chosen;
   in_parts(job_ids, [&](const job_places& part) {
+    if (is_stopped()) return;
     all.merge(look_at(part, true, dead_queues));
     for (const auto& each : part) {
       if (!is_unique_id(each.first)) chosen.push_back(each.first);
@@ -191,7 +193,9 @@ std::vector<erase_outcome> job_eraser::erase(const std::vector<std::string>& job
     const bool has_end = is_left || (job.end && job.end != job_state::pending);
     const bool has_traces = job.end == job_state::pending || job.has_gates || job.is_recorded;
     const bool was_replayed = job.is_dead && was_dead.count(id) == 0;  // at this moment
-    if ((job.is_live && was_dead.count(id) == 0) || was_replayed) {
+    if (is_stopped() && was_dead.count(id) == 0) {
+      outcomes.push_back(erase_outcome::skipped);
+    } else if ((job.is_live && was_dead.count(id) == 0) || was_replayed) {
       outcomes.push_back(erase_outcome::unfinished);
     } else if (has_end || was_dead.count(id) != 0 || (job.has_returned && !job.end)) {
       outcomes.push_back(erase_outcome::erased);

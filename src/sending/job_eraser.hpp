@@ -26,8 +26,8 @@ using meant_jobs = std::map<std::string, std::set<unix_ms>>;
 class job_eraser {
  public:
   /// An id that is not in `meant` stands for all jobs that have had it.
-  explicit job_eraser(client& of, meant_jobs meant = {})
-      : client_(of), can_(of.get_abilities()), meant_(std::move(meant)) {}
+  explicit job_eraser(client& of, meant_jobs meant = {}, shared_progress progress = nullptr)
+      : client_(of), can_(of.get_abilities()), meant_(std::move(meant)), progress_(std::move(progress)) {}
 
   /// As `client::erase`.
   [[nodiscard]] std::vector<erase_outcome> erase(const std::vector<std::string>& job_ids,
@@ -50,6 +50,7 @@ class job_eraser {
   };
   using stored_jobs = std::map<std::string, stored_job>;
 
+  [[nodiscard]] bool is_stopped() const { return progress_ && progress_->stopped; }
   /// `seek`: also reads bodies for the jobs of which it finds nothing else. Adds the queues of dead ones.
   [[nodiscard]] stored_jobs look_at(const job_places& jobs, bool seek, std::set<std::string>& dead_queues);
   void note_record(const result_chunk& chunk, stored_jobs& all) const;
@@ -62,6 +63,7 @@ class job_eraser {
   client& client_;
   const abilities can_;
   const meant_jobs meant_;
+  const shared_progress progress_;
   std::set<std::pair<std::string, unix_ms>> others_;  ///< id and `first_since` of jobs that are not meant, and may run
 };
 

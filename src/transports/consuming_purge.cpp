@@ -21,8 +21,8 @@ constexpr int kPurgeEmptyLooks = 3;
 class consuming_purge : public std::enable_shared_from_this<consuming_purge> {
  public:
   consuming_purge(transport& broker, loop& l, std::string queue, transport::reply<std::uint64_t> then,
-                  std::shared_ptr<std::uint64_t> jobs)
-      : broker_(broker), loop_(l), queue_(std::move(queue)), then_(std::move(then)), jobs_(std::move(jobs)) {}
+                  shared_progress progress)
+      : broker_(broker), loop_(l), queue_(std::move(queue)), then_(std::move(then)), progress_(std::move(progress)) {}
 
   void begin(std::uint64_t ready) {
     wanted_ = ready;
@@ -50,9 +50,9 @@ class consuming_purge : public std::enable_shared_from_this<consuming_purge> {
       ++open_;
       loop_.post([self = shared_from_this()] { self->end_all(std::exchange(self->taken_, {})); });
     }
-    if (jobs_ && !d.is_settled) *jobs_ += d.msg.jobs != 0 ? d.msg.jobs : jobs_of(d.msg).size();
+    if (!d.is_settled) progress_->jobs += d.msg.jobs != 0 ? d.msg.jobs : jobs_of(d.msg).size();
     taken_.push_back(d);
-    if (++seen_ == wanted_) leave({});
+    if (++seen_ == wanted_ || progress_->stopped) leave({});
   }
 
   void end_all(const std::vector<delivery>& batch) {
@@ -117,7 +117,7 @@ class consuming_purge : public std::enable_shared_from_this<consuming_purge> {
   loop& loop_;
   const std::string queue_;
   const transport::reply<std::uint64_t> then_;
-  const std::shared_ptr<std::uint64_t> jobs_;
+  const shared_progress progress_;
   subscription_id subscription_ = 0;
   std::uint64_t wanted_ = 0;
   std::uint64_t seen_ = 0;
@@ -132,11 +132,11 @@ class consuming_purge : public std::enable_shared_from_this<consuming_purge> {
 }  // namespace
 
 void purge_by_consuming(transport& broker, loop& l, const std::string& queue, transport::reply<std::uint64_t> then,
-                        std::shared_ptr<std::uint64_t> jobs) {
-  broker.glance(queue, [&broker, &l, queue, then = std::move(then), jobs = std::move(jobs)](
+                        shared_progress progress) {
+  broker.glance(queue, [&broker, &l, queue, then = std::move(then), progress = std::move(progress)](
                            const std::vector<queue_stats>& found, const maybe_failure& why) {
     if (why || found.front().ready == 0) return then(0, why);
-    std::make_shared<consuming_purge>(broker, l, queue, then, jobs)->begin(found.front().ready);
+    std::make_shared<consuming_purge>(broker, l, queue, then, progress)->begin(found.front().ready);
   });
 }
 

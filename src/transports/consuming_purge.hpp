@@ -3,17 +3,16 @@
 #pragma once
 
 #include <cstdint>
-#include <memory>
 #include <string>
 
+#include "base/action_progress.hpp"
 #include "transports/transport.hpp"
 
 namespace leveret::core {
 
 /// Consumes about as many messages as are ready now. Their results, notices, keys and permits are part of their
-/// settlements. `l` is the loop of `broker`. `then` gets the number of messages, and `jobs` grows by that of their
-/// jobs.
+/// settlements. `l` is the loop of `broker`. `then` gets the number of messages, and `progress` counts their jobs.
 void purge_by_consuming(transport& broker, loop& l, const std::string& queue, transport::reply<std::uint64_t> then,
-                        std::shared_ptr<std::uint64_t> jobs = nullptr);
+                        shared_progress progress = std::make_shared<action_progress>());
 
 }  // namespace leveret::core

@@ -75,7 +75,9 @@ dead_fate decide_with_reply(const dead_decision& decide, browse_entry entry,
   }
   if (is_taken || verdict == replay_verdict::stay) {
     fate.if_id_taken();
-    return {};
+    fate.stays = true;
+    fate.publish.reset();
+    return fate;
   }
   if (!fate.publish->reply.empty()) return fate;
   for (const result_chunk& end : ends) {
@@ -93,6 +95,16 @@ bool has_kept_its_id(const browse_entry& dead, std::vector<result_chunk> ends) {
   if (json::text_of(member_of(dead.record, "error")).rfind(kDeadLettered, 0) != 0) return false;
   const unix_ms since = id_since(read_dead_record(dead.record).line);
   return std::none_of(ends.begin(), ends.end(), [since](result_chunk& end) { return take_mark(end) > since; });
+}
+
+dead_decision watched(dead_decision decide, shared_progress progress) {
+  if (!progress) return decide;
+  return [decide = std::move(decide), progress = std::move(progress)](const browse_entry& dead) {
+    dead_fate fate = decide(dead);
+    if (!fate.stays) ++progress->jobs;
+    fate.is_last = fate.is_last || progress->stopped;
+    return fate;
+  };
 }
 
 // The note comes before the replay, because it would hide an end that came in between.

@@ -8,6 +8,7 @@
 #include <string_view>
 #include <vector>
 
+#include "base/action_progress.hpp"
 #include "transports/transport.hpp"
 
 namespace leveret::core {
@@ -24,6 +25,9 @@ inline constexpr const char* kDeadLettered = "the broker dead-lettered it";
 
 /// Whether the key of a dead job's chosen id is still its own. `ends` is what is stored for the id.
 [[nodiscard]] bool has_kept_its_id(const browse_entry& dead, std::vector<result_chunk> ends);
+
+/// Lets `progress`, unless it is null, count the jobs of a decision and end its pass. A job may be counted twice.
+[[nodiscard]] dead_decision watched(dead_decision decide, shared_progress progress);
 
 /// For a broker that has no results itself: lets each fate of `decide` look at `store` and change it, as a broker with
 /// results does in its transaction. `store` must outlive the decision.

@@ -18,9 +18,10 @@ from leveret._admin.search import Filter, dead_records
 from leveret._admin.steps import awaited, dead_children
 from leveret._admin.versions import of_version
 from leveret._base.errors import NotFound
+from leveret._base.long_action import LongAction
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator
 
     from leveret._admin.jobs import DeadJob
     from leveret._admin.queues import QueueStats
@@ -45,17 +46,27 @@ class Group(NamedTuple):
 class Selection:
     """The dead jobs that match a filter. A person can confirm their number before they are changed."""
 
-    def __init__(self, client: Client, meant: Filter, *, every: bool = False, with_children: bool = False) -> None:
+    def __init__(
+        self,
+        client: Client,
+        meant: Filter,
+        action: LongAction | None = None,
+        *,
+        every: bool = False,
+        with_children: bool = False,
+    ) -> None:
         """Make it. It reads the jobs when they are first needed.
 
         Args:
             client: The connection.
             meant: Which jobs.
+            action: Shows the progress, and may stop a change.
             every: Change all dead jobs of their queues, including those that die before the change.
             with_children: Also the dead descendants whose results they would use. These are changed first.
         """
         self._client = client
         self._meant = meant
+        self.action = action or LongAction()
         self._every = every and not with_children
         self._with_children = with_children
         self._found: dict[tuple[int, str], dict[str, str]] | None = None
@@ -115,42 +126,46 @@ class Selection:
 
         Malformed ones stay dead. Those whose success is stored do not run: they move to `had_succeeded`.
         """
-        return self._change(partial(self._client.replay, had_succeeded=self.had_succeeded, id_taken=self.id_taken))
+        replay = partial(self._client.replay, all=self._every, had_succeeded=self.had_succeeded, id_taken=self.id_taken)
+        return self._change("replaying", replay)
 
     def mark_done(self, result: Step) -> int:
         """Make them succeeded jobs with a result. Return how many; malformed ones stay dead."""
         text = bytes(result.result).decode()
         value_type = "" if result.value_type is None else json.dumps(result.value_type)
-        return sum(
-            self._client.mark_done(queue, list(jobs.values()), text, list(jobs), value_type)
-            for (_, queue), jobs in self._read().items()
-        )
+        self._read()
+        self._every = False
+        return self._change("marking", partial(self._client.mark_done, result=text, value_type=value_type))
 
     def drop(self) -> int:
         """Delete them for good. Return how many."""
-        return self._change(self._client.drop_dead)
+        return self._change("deleting", partial(self._client.drop_dead, all=self._every))
 
     def _read(self) -> dict[tuple[int, str], dict[str, str]]:
         """Return the ids of the jobs by generation and queue, and by cursor. Two dead jobs may have the same id."""
         if self._found is None:
-            places: dict[tuple[str, str], tuple[int, str]] = {}
-            jobs, depth = self._decided(), 0
-            while True:
-                parents: dict[str, str] = {}
-                for queue, cursor, job in jobs:
-                    if (queue, cursor) not in places:
-                        self._note(job, is_added=depth > 0)
-                    places[queue, cursor] = depth, job.id
-                    self._undecided.pop((queue, cursor), None)
-                    if self._with_children:
-                        parents[job.job().steps_gate] = job.id
-                if not parents:
-                    break
-                jobs, depth = _children_of(self._client, parents, self._meant.older), depth + 1
+            places = self.action.find(self._places)
             self._found = {}
             for (queue, cursor), (depth, id_) in sorted(places.items(), key=lambda each: -each[1][0]):
                 self._found.setdefault((depth, queue), {})[cursor] = id_
         return self._found
+
+    def _places(self) -> dict[tuple[str, str], tuple[int, str]]:
+        places: dict[tuple[str, str], tuple[int, str]] = {}
+        jobs, depth = self._decided(), 0
+        while True:
+            parents: dict[str, str] = {}
+            for queue, cursor, job in jobs:
+                if (queue, cursor) not in places:
+                    self._note(job, is_added=depth > 0)
+                places[queue, cursor] = depth, job.id
+                self.action.progress.jobs = len(places)
+                self._undecided.pop((queue, cursor), None)
+                if self._with_children:
+                    parents[job.job().steps_gate] = job.id
+            if not parents:
+                return places
+            jobs, depth = _children_of(self._client, parents, self._meant.older), depth + 1
 
     def _decided(self) -> Iterator[tuple[str, str, DeadJob]]:
         for queue, cursor, job in _matching(self._client, _queues(self._client, self._meant), self._meant):
@@ -167,13 +182,32 @@ class Selection:
         if (reply := str(job.written.get("reply"))).startswith("gate:"):
             self._groups[reply.removeprefix("gate:")] += 1
 
-    def _change(self, change: Callable[[str, Sequence[str], bool, Sequence[str]], int]) -> int:
-        meant, every = self._meant, self._every
+    def _change(self, doing: str, change: Callable[..., int]) -> int:
+        meant, action = self._meant, self.action
         by_ids = meant.ids and meant._replace(ids=()).all and not self._with_children
-        if self._found is None and (every or by_ids):  # no need to read them
-            ids = sorted(meant.spelled)
-            return sum(change(stats.name, ids, every, ()) for stats in _queues(self._client, meant))
-        return sum(change(queue, list(jobs.values()), every, list(jobs)) for (_, queue), jobs in self._read().items())
+        if self._found is None and (self._every or by_ids):  # no need to read them
+            total, parts = (
+                None,
+                [(stats.name, dict[str, str]()) for stats in action.find(lambda: _queues(self._client, meant))],
+            )
+        else:
+            total, parts = self.count, [(queue, jobs) for (_, queue), jobs in self._read().items()]
+        counts = (count for queue, jobs in parts if not action.stopped for count in self._steps(change, queue, jobs))
+        return action.change(doing, total, lambda: sum(counts))
+
+    def _steps(self, change: Callable[..., int], queue: str, jobs: dict[str, str]) -> Iterator[int]:
+        """Yield how many jobs of a queue each call has changed. Without `jobs`, the filter is enough."""
+        progress = self.action.progress
+        if self._every or not jobs:
+            yield change(queue, sorted(self._meant.spelled), progress=progress)
+            return
+        # Only SQL's cursors are numbers. RabbitMQ passes through its whole queue for each call, so it gets only one.
+        # That pass can stop only at a job that it is asked for, and without ids it is asked for each.
+        if in_queue := [cursor for cursor in jobs if not cursor.isdigit()]:
+            ids = [jobs[cursor] for cursor in in_queue] if self._meant.ids else []
+            yield change(queue, ids, cursors=in_queue, progress=progress)
+        for page in self.action.pages([*filter(str.isdigit, jobs)]):
+            yield change(queue, [jobs[cursor] for cursor in page], cursors=page, progress=progress)
 
 
 def list_dead(client: Client, meant: Filter, limit: int, search: Search) -> list[DeadJob]:

@@ -19,18 +19,17 @@ from leveret._admin.wording import counted, first_of
 from leveret._base.clock import now
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import is_made, shown_id, split_id, uuid_as_text, with_slash
+from leveret._base.long_action import LongAction, logged
 from leveret._jobs.states import FINISHED, UNSEEN
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
-    from leveret._core import Client
+    from leveret._core import ActionProgress, Client
 
 __all__ = ["Chosen", "Erased", "Erasures", "choose", "erase", "erase_for_app", "forget", "without_trace"]
 
 _FACT = "erased"
-_PAGE = 5000
-"""Jobs that are erased in one step."""
 _NAMED = 5
 """Ids in an error."""
 
@@ -77,13 +76,13 @@ def _named(ids: list[str]) -> str:
     return f"the job{'s' if len(ids) > 1 else ''} {first_of([shown_id(each) for each in ids], _NAMED)}"
 
 
-def choose(client: Client, meant: Filter, progress: Callable[[int], object] | None = None) -> Chosen:
+def choose(client: Client, meant: Filter, action: LongAction | None = None) -> Chosen:
     """Return the jobs with the filter's ids, or else search for those that match it.
 
     Args:
         client: The connection.
         meant: Which jobs. With ids, its queues only say where to look, and its other fields do not count.
-        progress: Is called now and then with the number of jobs found.
+        action: Counts the jobs found.
 
     Raises:
         NotFound: For a named queue that is not there.
@@ -105,8 +104,8 @@ def choose(client: Client, meant: Filter, progress: Callable[[int], object] | No
         is_finished[job.id, 0 if is_made(job.id) else job.since] = job.state in FINISHED
         if job.state == "dead":
             queues.add(without_suspects(job.queue))
-        if progress is not None and number % 1000 == 0:
-            progress(number)
+        if action is not None:
+            action.progress.jobs = number
     is_finished |= dict.fromkeys(_unlisted(client, meant, is_finished, undecided), True)
     since: dict[str, list[int]] = {}
     for id_, time_ in filter(is_finished.get, is_finished):
@@ -137,17 +136,21 @@ def _unlisted(
     return [*found.items()]
 
 
-def erase(client: Client, chosen: Chosen, progress: Callable[[int, int], object] | None = None) -> Erased:
-    """Erase those of the jobs that have finished. `progress` gets how many are through, and how many there are."""
-    outcomes: dict[str, list[str]] = {"erased": [], "unfinished": [*chosen.unfinished], "unknown": []}
+def erase(client: Client, chosen: Chosen, action: LongAction | None = None) -> Erased:
+    """Erase those of the jobs that have finished."""
+    action = action or LongAction()
+    return action.change("erasing", len(chosen.ids), lambda: _erase_all(client, chosen, action))
+
+
+def _erase_all(client: Client, chosen: Chosen, action: LongAction) -> Erased:
+    outcomes: dict[str, list[str]] = {"erased": [], "unfinished": [*chosen.unfinished], "unknown": [], "skipped": []}
     ids = chosen.ids
-    step = max(len(ids), 1) if chosen.queues and client.abilities().locks_dead_jobs else _PAGE  # each step reads all
+    # Without a SQL store, each call reads all dead jobs.
+    progress = action.progress if ids and chosen.queues and not client.abilities().keeps_gates else None
     try:
-        for start in range(0, len(ids), step):
-            for id_, outcome in _erase(client, ids[start : start + step], chosen.queues, chosen.since).items():
+        for page in action.pages(ids) if progress is None else [ids]:
+            for id_, outcome in _erase(client, page, chosen.queues, chosen.since, progress).items():
                 outcomes[outcome] += [id_] * (len((chosen.since or {}).get(id_, ())) or 1)
-            if progress is not None:
-                progress(min(start + step, len(ids)), len(ids))
     finally:
         # Also for unknown jobs: a history may have their errors for longer than the broker has their results.
         if ids:
@@ -156,15 +159,20 @@ def erase(client: Client, chosen: Chosen, progress: Callable[[int, int], object]
 
 
 def _erase(
-    client: Client, ids: list[str], queues: Sequence[str], since: Mapping[str, Sequence[int]] | None = None
+    client: Client,
+    ids: Sequence[str],
+    queues: Sequence[str],
+    since: Mapping[str, Sequence[int]] | None = None,
+    progress: ActionProgress | None = None,
 ) -> dict[str, str]:
     """Return the outcome of each job. The broker adds /1 to chosen ids, but not to those of other programs."""
     if since is not None:  # a search has found the ids as the broker writes them
         only = [(id_, time_) for id_ in ids for time_ in since[id_]]
-        return dict(zip(ids, client.erase(ids, queues, only), strict=True))
-    outcomes = dict(zip(ids, client.erase([id_ if has_place(id_) else f"{id_}/1" for id_ in ids], queues), strict=True))
+        return dict(zip(ids, client.erase(ids, queues, only, progress), strict=True))
+    placed = [id_ if has_place(id_) else f"{id_}/1" for id_ in ids]
+    outcomes = dict(zip(ids, client.erase(placed, queues, (), progress), strict=True))
     if own := [id_ for id_, outcome in outcomes.items() if outcome == "unknown" and not has_place(id_)]:
-        outcomes.update(zip(own, client.erase(own, queues), strict=True))
+        outcomes.update(zip(own, client.erase(own, queues, (), progress), strict=True))
     return outcomes
 
 
@@ -181,9 +189,10 @@ def erase_for_app(client: Client, tasks: Mapping[str, Any], ids: object, **given
             raise ValueError(f"cannot erase jobs: {name} is empty; give it a value, or leave it out")
     if (ids is None) == all(value is None for value in given.values()):
         raise TypeError("cannot erase jobs: give either their ids, or some of task, state, queue and contains")
+    action = logged()
     if ids is None:
         chosen = choose(client, meant)
-        count = erase(client, chosen).jobs
+        count = action.checked("erased", erase(client, chosen, action).jobs)
         if chosen.undecided:
             why = undecided_text(chosen.undecided, "use the app that has their tasks")
             raise ValueError(f"erased {counted(count, 'job')}, but {why}")
@@ -195,7 +204,8 @@ def erase_for_app(client: Client, tasks: Mapping[str, Any], ids: object, **given
         split_id(each)
     if not named:
         return 0
-    erased = erase(client, choose(client, meant._replace(ids=list(map(with_slash, named)))))
+    erased = erase(client, choose(client, meant._replace(ids=list(map(with_slash, named)))), action)
+    action.checked("erased", erased.jobs)
     erased.check(client.where())
     return erased.jobs
 

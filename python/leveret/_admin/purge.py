@@ -10,6 +10,7 @@ from leveret._admin.names import dead_queue, is_suspects, suspects_queue
 from leveret._admin.pauses import note_purged
 from leveret._admin.queues import family, maybe, side_queues
 from leveret._base.errors import NotFound
+from leveret._base.long_action import LongAction
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -26,34 +27,34 @@ class Purged(NamedTuple):
     jobs: int
 
 
-def purge(client: Client, name: str) -> Purged:
-    """Delete what waits in a queue and in all of its parts."""
+def purge(client: Client, name: str, action: LongAction | None = None) -> Purged:
+    """Delete what waits in a queue and in all of its parts. Call it within `action.change`."""
+    progress = (action or LongAction()).progress
     # Limited jobs go first. Otherwise the permits of deleted jobs would let them out, and workers would start them.
     parts = [name] if is_suspects(name) else [*side_queues(client, name), *family(client, name)]
     parts += [stats.name for part in parts if not is_suspects(part) for stats in maybe(client, suspects_queue(part))]
-    counts: list[Purged] = []
-    for part in parts:
-        with suppress(NotFound):
-            counts.append(Purged(*client.purge_waiting(part)))
+    before = progress.jobs
+    messages = _purge(client, parts, progress)
     note_purged(client, [name])
-    return Purged(sum(each.messages for each in counts), sum(each.jobs for each in counts))
+    return Purged(messages, progress.jobs - before)
 
 
-def purge_dead(client: Client, name: str) -> int:
-    """Delete the dead jobs of a queue and of all its parts. Return how many."""
-    return _purge(client, map(dead_queue, family(client, name)))
+def purge_dead(client: Client, name: str, action: LongAction) -> Purged:
+    """Do the same to its dead jobs."""
+    count = _purge(client, map(dead_queue, family(client, name)), action.progress)
+    return Purged(count, count)
 
 
 def reset(client: Client, name: str, shard_count: int = 1) -> None:
     """Make the queue of a demo or a benchmark exist, without waiting or dead jobs."""
     client.declare(name)
     every = [_core.shard_queue(name, shard) for shard in range(shard_count)]
-    _purge(client, [*every, *map(dead_queue, every)])
+    _purge(client, [*every, *map(dead_queue, every)], _core.ActionProgress())
 
 
-def _purge(client: Client, names: Iterable[str]) -> int:
+def _purge(client: Client, names: Iterable[str], progress: _core.ActionProgress) -> int:
     count = 0
     for name in names:
         with suppress(NotFound):
-            count += client.purge(name)
+            count += 0 if progress.stopped else client.purge(name, progress)
     return count

@@ -49,6 +49,7 @@ class Unfinished(NamedTuple):
     """False if it only may match: see `Filter.means`."""
     reply: str = ""
     """Its message's reply address."""
+    waits_for: str = ""
 
 
 def unfinished_jobs(client: Client, meant: Filter, until: int) -> list[Unfinished]:
@@ -119,4 +120,5 @@ def _confirmed(client: Client, jobs: list[Job], meant: Filter, states: list[str]
         is_meant = job.id in versioned and meant.means(job)
         if is_meant is not False and seen_as in states and now in {*UNFINISHED, "pending"}:
             since = 0 if is_made(job.id) else job.since
-            yield Unfinished(job.id, since, job.message, seen_as if now == "pending" else now, bool(is_meant))
+            state = seen_as if now == "pending" else now
+            yield Unfinished(job.id, since, job.message, state, bool(is_meant), waits_for=job.waits_for)

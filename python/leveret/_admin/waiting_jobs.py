@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, NamedTuple
 
-from leveret._admin.jobs import NEVER, Job
+from leveret._admin.jobs import NEVER, Job, sent
 from leveret._admin.lookup import has_place, look_up
 from leveret._admin.unfinished import unfinished_jobs
 from leveret._admin.wording import counted
 from leveret._base.errors import NotFound, Unsupported
+from leveret._base.long_action import LongAction
 from leveret._jobs.states import FINISHED, UNFINISHED, WAITING
 from leveret._jobs.steps_format import WAKE_UP, WOKEN, entries
 from leveret._workflows.children.descendants import ancestors, generations, spared_groups
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from leveret._admin.jobs import Message
     from leveret._admin.search import Filter
     from leveret._admin.unfinished import Unfinished
@@ -21,8 +25,10 @@ if TYPE_CHECKING:
 
 __all__ = ["Matches", "cancel_matching", "count_matching", "delayed_message", "run_now"]
 
-_PAGE = 5000
-"""Jobs that are cancelled in one step."""
+_PAGE = 1000
+"""The most jobs that are cancelled, and groups that are read, in one step."""
+_SENT_IN = re.compile(rb'\{"line":1,"count":0,"state":"replayed","message":"([^"]+)"')
+"""What a store has of each send with a chosen id: see `restarted_chunk` in `src/transports/replayed.hpp`."""
 
 
 class Matches(NamedTuple):
@@ -43,7 +49,7 @@ def count_matching(client: Client, meant: Filter, until: int) -> Matches:
     return _counted([job.state for job in jobs], left)
 
 
-def cancel_matching(client: Client, meant: Filter, until: int) -> Matches:
+def cancel_matching(client: Client, meant: Filter, until: int, action: LongAction | None = None) -> Matches:
     """Cancel the unfinished jobs that match a filter, unless they were sent after a time in milliseconds since 1970.
 
     The children that a workflow has started for its undo do not match.
@@ -52,31 +58,71 @@ def cancel_matching(client: Client, meant: Filter, until: int) -> Matches:
         ValueError: For a state of finished jobs.
         Unsupported: If the broker cannot list jobs in one of the states.
     """
+    action = action or LongAction()
     # All are found first, because cancelling changes the messages through which a list goes.
-    jobs, left = _matching(client, meant, until)
+    jobs, left = action.find(lambda: _matching(client, meant, until))
+    order, below = action.find(lambda: _families(client, jobs))
+    return _counted(action.change("cancelling", len(jobs), lambda: _cancel_all(client, order, below, action)), left)
+
+
+def _families(client: Client, jobs: list[Unfinished]) -> tuple[list[list[Unfinished]], dict[str, list[Unfinished]]]:
+    """Return jobs generation by generation, and the children among them by the ids of their parents."""
     children = {job.id: job for job in jobs if job.reply.startswith("gate:")}
-    states: list[str] = []
-    for page in _pages([job for job in jobs if job.id not in children]):
-        states += _cancel(client, page)
-    for generation in generations(client, [*children]):
-        for page in _pages([children[id_] for id_ in generation]):
-            now = client.job_states([job.id for job in page], list({job.message for job in page}))
-            rest = [job for job, state in zip(page, now, strict=True) if state != "cancelled"]  # with their parents
-            states += ["cancelled"] * (len(page) - len(rest)) + _cancel(client, rest)
-    return _counted(states, left)
+    groups = [*{f"ends {job.reply.removeprefix('gate:')}" for job in children.values()}]
+    gates = (gate for at in range(0, len(groups), _PAGE) for gate in client.read_gates(groups[at : at + _PAGE]))
+    parents = {f"gate:{gate.name.removeprefix('ends ')}": gate.job for gate in gates}
+    below: dict[str, list[Unfinished]] = {}
+    for child in children.values():
+        below.setdefault(parents.get(child.reply, ""), []).append(child)
+    later = [[children[id_] for id_ in ids] for ids in generations(client, [*children])]
+    return [[job for job in jobs if job.id not in children], *later], below
 
 
-def _pages(jobs: list[Unfinished]) -> list[list[Unfinished]]:
-    return [jobs[start : start + _PAGE] for start in range(0, len(jobs), _PAGE)]
+def _cancel_all(
+    client: Client, order: list[list[Unfinished]], below: dict[str, list[Unfinished]], action: LongAction
+) -> list[str]:
+    """Cancel jobs, and return their states. Children follow their parents, so that they are counted after a stop."""
+    states: dict[str, str] = {}
+    for generation in order:
+        for page in action.pages(_waiters_first([job for job in generation if job.id not in states])):
+            rest = [*page]
+            while rest:
+                step, rest = rest[:_PAGE], rest[_PAGE:]
+                states |= _cancel(client, step)
+                rest += _waiters_first(
+                    [each for job in step for each in below.pop(job.id, ()) if each.id not in states]
+                )
+                action.progress.jobs = len(states)
+    return [*states.values()]
 
 
-def _cancel(client: Client, jobs: list[Unfinished]) -> list[str]:
+def _waiters_first(jobs: list[Unfinished]) -> list[Unfinished]:
+    """Sort jobs so that no permit of a cancelled one lets a later one start. The oldest parents' children have them."""
+    parents = sorted((job for job in jobs if job.waits_for == "children"), key=lambda job: job.message, reverse=True)
+    others = [job for job in jobs if job.waits_for != "children"]
+    return sorted(parents + others, key=lambda job: not job.waits_for.startswith("limit:"))
+
+
+def _cancel(client: Client, jobs: Sequence[Unfinished]) -> dict[str, str]:
     """Cancel jobs, and return the states in which that has met them. Some may have started or finished meanwhile."""
     seen_in = list({job.message for job in jobs})
+    children = [job.id for job in jobs if job.reply.startswith("gate:")]
+    now = zip(children, client.job_states(children, seen_in) if children else (), strict=True)
+    states = dict.fromkeys(_given_away(client, jobs), "unknown") | {
+        id_: each for id_, each in now if each == "cancelled"
+    }
+    jobs = [job for job in jobs if job.id not in states]
     ended = client.cancel([job.id for job in jobs], messages=seen_in)
-    asked = [job for job, has_ended in zip(jobs, ended, strict=True) if not has_ended]
-    states = client.job_states([job.id for job in asked if job.state != "running"], seen_in)
-    return ["cancelled"] * sum(ended) + ["running"] * (len(asked) - len(states)) + states
+    states |= {job.id: "cancelled" if has_ended else "running" for job, has_ended in zip(jobs, ended, strict=True)}
+    asked = [job.id for job in jobs if states[job.id] == "running" and job.state != "running"]
+    return states | dict(zip(asked, client.job_states(asked, seen_in), strict=True))
+
+
+def _given_away(client: Client, jobs: Sequence[Unfinished]) -> list[str]:
+    """Return the chosen ids that other jobs have got since the search."""
+    since = {job.id.removesuffix("/1"): job.since for job in jobs if job.since}
+    notes = ((id_, _SENT_IN.match(data)) for id_, _, _, data in (client.fetch_results([*since]) if since else ()))
+    return [f"{id_}/1" for id_, note in notes if note and (sent(f"{note[1].decode()}/1") or 0) > since[id_]]
 
 
 def _counted(states: list[str], left: Matches) -> Matches:

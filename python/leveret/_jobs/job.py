@@ -430,14 +430,14 @@ class Jobs(Sequence[Job[C]]):
     def cancel(self, *, terminate: bool = False) -> int:
         """Cancel all jobs, as `Job.cancel` does, and return how many were waiting and are cancelled now.
 
-        They are cancelled in steps of 1,000. After an error, some may be cancelled already.
+        They are cancelled in steps, the first of 1,000 jobs. After an error or Ctrl-C, some may be cancelled already.
         """
-        client = self._outcomes.connection.client()
-        cancelled = 0
-        for at in range(0, len(self), _CANCELLED_AT_ONCE):
-            places = map(place_of, self[at : at + _CANCELLED_AT_ONCE])
-            cancelled += sum(client.cancel([each.job_id(message, line) for each, message, line in places], terminate))
-        return cancelled
+        from leveret._base.long_action import logged
+
+        client, action = self._outcomes.connection.client(), logged()
+        pages = (map(place_of, page) for page in action.pages(self, _CANCELLED_AT_ONCE))
+        ended = (client.cancel([each.job_id(at, line) for each, at, line in page], terminate) for page in pages)
+        return action.checked("cancelled", action.change("cancelling", len(self), lambda: sum(map(sum, ended))))
 
     async def cancel_async(self, *, terminate: bool = False) -> int:
         """Do what `cancel` does, without blocking the event loop."""

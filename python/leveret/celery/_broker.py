@@ -329,10 +329,13 @@ class Broker:
     def purge(self, queues: Iterable[str]) -> int:
         """Delete the jobs that wait in queues, and return how many. Raises Unsupported for a queue of Celery's."""
         from leveret._admin.purge import purge
+        from leveret._base.long_action import logged
 
         for queue in (names := list(queues)):
             self.check_queue(queue)
-        return sum(purge(connection_of(self.native).client(), queue).jobs for queue in names)
+        client, action = connection_of(self.native).client(), logged()
+        counts = (purge(client, queue, action).jobs for queue in names if not action.stopped)
+        return action.checked("deleted", action.change("deleting", None, lambda: sum(counts)))
 
     def refusal_of_queue(self, queue: str) -> leveret.Unsupported | None:
         """Return the error for a queue of RabbitMQ that exists although Leveret has not declared it."""

@@ -177,8 +177,8 @@ def _run(words: list[str], rest: list[str]) -> int:
         # The reader of the output has stopped, as `head` does. Closing the output must not fail again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return FAILED
-    except (click.exceptions.Abort, KeyboardInterrupt):
-        return _complain(name, "interrupted", FAILED)
+    except (click.exceptions.Abort, KeyboardInterrupt) as error:
+        return _complain(name, f"interrupted: {error.__cause__ or error}".removesuffix(": "), FAILED)
     except click.ClickException as error:
         return _complain(name, _without_passwords(_usage_text(name, error), words), error.exit_code)
     except Exception as error:

@@ -13,6 +13,7 @@ from leveret._admin.stacks import find_stack
 from leveret._admin.wording import counted
 from leveret._jobs.states import FINISHED, UNFINISHED
 from leveret.cli import _common, _search
+from leveret.cli._progress import interruption, long_action
 
 if TYPE_CHECKING:
     from leveret._admin.search import Filter
@@ -88,22 +89,25 @@ def cancel_all(
         raise click.UsageError("Missing QUEUE: name one, or add a filter such as --task or --state.")
     broker = _common.existing_broker(url, grace=5.0)
     until = round(time.time() * 1000)
-    if not yes:
-        found = waiting_jobs.count_matching(broker, meant, until)
-        count = _jobs(found.waiting + found.running)
-        if found.waiting + found.running:
-            running = f", of which {found.running:,} run" if found.running else ""
-            _common.confirm(f"cancel {count}", f"Cancel {count} at {broker.where()}{running}?")
-    done = waiting_jobs.cancel_matching(broker, meant, until)
-    if as_json:
-        counts = {"cancelled": done.waiting, "asked": done.running, "left": done.left}
-        _common.emit({"url": _common.shown_url(url), **counts})
-    else:
-        print(f"cancelled {_jobs(done.waiting)}")
-        if done.running:
-            print(f"workers are asked to stop {_jobs(done.running)} that they run, or that must undo their work first")
-        if done.left:
-            print(f"left {_jobs(done.left)} with ids of other programs: cancel each with leveret jobs cancel JOB")
+    with long_action(url, {"cancelled": 0, "asked": 0, "left": 0}, as_json=as_json) as action:
+        if not yes:
+            found = action.find(lambda: waiting_jobs.count_matching(broker, meant, until))
+            count = _jobs(found.waiting + found.running)
+            if found.waiting + found.running:
+                running = f", of which {found.running:,} run" if found.running else ""
+                _common.confirm(f"cancel {count}", f"Cancel {count} at {broker.where()}{running}?")
+        done = waiting_jobs.cancel_matching(broker, meant, until, action)
+        if as_json:
+            counts = {"cancelled": done.waiting, "asked": done.running, "left": done.left}
+            _common.emit({"url": _common.shown_url(url), **counts, **interruption(action)})
+        else:
+            print(f"cancelled {_jobs(done.waiting)}")
+            if done.running:
+                print(
+                    f"workers are asked to stop {_jobs(done.running)} that they run, or that must undo their work first"
+                )
+            if done.left:
+                print(f"left {_jobs(done.left)} with ids of other programs: cancel each with leveret jobs cancel JOB")
     _search.check_decided(done.undecided)
 
 
@@ -145,23 +149,22 @@ def erase(
         raise click.UsageError("Missing JOBs: name some, or add a filter such as --contains or --task.")
     meant = meant._replace(ids=jobs, queues=queues, states=states)
     broker = _common.existing_broker(url, grace=5.0)
-    with _common.Progress(shown=not (as_json or jobs)) as bars:
-        found = bars.report("finding")
-        chosen = erasing.choose(broker, meant, lambda count: found(count, None))
-        found(len(chosen.ids), len(chosen.ids))
-    if chosen.ids and not yes:
-        count = _jobs(len(chosen.ids))
-        _common.confirm(f"erase {count}", f"Erase {count} at {broker.where()} for good?")
-    with _common.Progress(shown=not (as_json or jobs)) as bars:
-        done = erasing.erase(broker, chosen, bars.report("erasing"))
-    notes = [] if jobs else unseen(broker, meant._replace(states=states or FINISHED))
-    if as_json:
-        left = {"unfinished": done.unfinished, "unknown": done.unknown, "notes": notes}
-        _common.emit({"url": _common.shown_url(url), "erased": done.jobs, **left})
-    else:
-        print(f"erased {_jobs(done.jobs)}", *notes, sep="\n")
-        if done.unfinished and not jobs:
-            print(f"left {_jobs(len(done.unfinished))} that had not finished: cancel them by leveret jobs cancel-all")
+    with long_action(url, {"erased": 0, "unfinished": [], "unknown": [], "notes": []}, as_json=as_json) as action:
+        chosen = action.find(lambda: erasing.choose(broker, meant, action))
+        if chosen.ids and not yes:
+            count = _jobs(len(chosen.ids))
+            _common.confirm(f"erase {count}", f"Erase {count} at {broker.where()} for good?")
+        done = erasing.erase(broker, chosen, action)
+        notes = [] if jobs else unseen(broker, meant._replace(states=states or FINISHED))
+        if as_json:
+            left = {"unfinished": done.unfinished, "unknown": done.unknown, "notes": notes}
+            _common.emit({"url": _common.shown_url(url), "erased": done.jobs, **left, **interruption(action)})
+        else:
+            print(f"erased {_jobs(done.jobs)}", *notes, sep="\n")
+            if done.unfinished and not jobs:
+                print(
+                    f"left {_jobs(len(done.unfinished))} that had not finished: cancel them by leveret jobs cancel-all"
+                )
     if jobs:
         done.check(broker.where())
     _search.check_decided(chosen.undecided)

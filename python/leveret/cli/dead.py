@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -16,10 +17,13 @@ from leveret._admin.wording import counted, first_of
 from leveret._base.config import KEYS
 from leveret._base.job_ids import shown_id
 from leveret.cli import _common, _search
+from leveret.cli._progress import interruption, long_action
 from leveret.errors import NotFound
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Generator
+
+    from leveret._base.long_action import LongAction
 
 
 __all__ = ["command", "replayed"]
@@ -110,7 +114,7 @@ def show(job: str, queue: str, url: str | None, as_json: bool) -> None:
 class _Chosen(Selection):
     """The dead jobs that `replay`, `drop` or `done` is to change."""
 
-    def __init__(self, given: dict[str, Any]) -> None:
+    def __init__(self, given: dict[str, Any], action: LongAction) -> None:
         """Check the options of `_changes`, and open the broker. The jobs are not read yet."""
         self._given = given
         self.queue: str = given["queue"]
@@ -124,7 +128,7 @@ class _Chosen(Selection):
         if not given["every"] and meant.all:
             raise click.UsageError("Missing JOBs: name some, add a filter such as --task, or add --all.")
         broker = _common.existing_broker(given["url"], grace=5.0)
-        super().__init__(broker, meant, every=given["every"], with_children=given.get("with_children", False))
+        super().__init__(broker, meant, action, every=given["every"], with_children=given.get("with_children", False))
 
     def check_named(self) -> None:
         """Read the jobs. Raises NotFound unless all that are named are among them."""
@@ -140,9 +144,23 @@ class _Chosen(Selection):
             _common.confirm(f"{verb} {jobs}", f"{verb.capitalize()} {jobs} at {self._client.where()}?")
 
     def report(self, line: str, **counts: object) -> None:
-        """Print what was done. Raises ValueError if the filter could not be decided for some jobs."""
-        _common.report(self._given["url"], {"queue": self.queue, **counts}, line, as_json=self._given["as_json"])
-        _search.check_decided(self.undecided)
+        """Print what was done."""
+        facts = {"queue": self.queue, **counts, **interruption(self.action)}
+        _common.report(self._given["url"], facts, line, as_json=self._given["as_json"])
+
+    def staying(self, count: int) -> str:
+        """Return what a report says of the jobs that a change has left dead without another reason."""
+        return f"; {count:,} malformed ones stay dead" if count > 0 and not self.action.stopped else ""
+
+
+@contextmanager
+def _chosen(given: dict[str, Any], *counts: str) -> Generator[_Chosen]:
+    """Yield the jobs of a command with these `counts` in its JSON. Then raise ValueError if some were undecided."""
+    nothing = {"queue": given["queue"], **dict.fromkeys(("matched", *counts), 0)}
+    with long_action(given["url"], nothing, as_json=given["as_json"]) as action:
+        found = _Chosen(given, action)
+        yield found
+    _search.check_decided(found.undecided)
 
 
 def replayed(queue: str, count: int, found: Selection) -> tuple[str, dict[str, object]]:
@@ -158,10 +176,6 @@ def replayed(queue: str, count: int, found: Selection) -> tuple[str, dict[str, o
             f"({first_of(ids, _SHOWN)}): see leveret jobs show ID, and drop the dead job if it is not needed"
         )
     return line, facts
-
-
-def _staying(count: int) -> str:
-    return f"; {count:,} malformed ones stay dead" if count > 0 else ""
 
 
 def _changes(function: Callable[..., None]) -> Callable[..., None]:
@@ -189,31 +203,31 @@ def replay(**given: Any) -> None:
     It shows the number of jobs and asks first. A job whose success is stored is left out. Malformed jobs stay dead.
     So does a job with a chosen id, while another job with that id is unfinished or its later success is stored.
     """
-    found = _Chosen(given)
-    # With nothing to check or to ask first, RabbitMQ saves a pass through the dead jobs.
-    done = found.run_again() if given["yes"] and found.named == 1 else 0
-    count = done + len(found.had_succeeded) + len(found.id_taken)
-    if not count:
-        found.check_named()
-        keys = KEYS["signing_keys"].variable
-        if found.reasons & {"unsigned", "bad_signature"} and not os.environ.get(keys):
-            print(
-                "warning: workers have refused jobs among these for their signatures, and this command has no keys. "
-                f"Workers with keys will refuse the replayed jobs as unsigned: set {keys}",
-                file=sys.stderr,
-            )
-        if passed := found.count_passed_children():
-            print(
-                f"warning: for {passed:,} of these jobs, the parent has gone on without them, and will neither use nor "
-                "undo what they do. To leave them out, choose jobs by --task or by id",
-                file=sys.stderr,
-            )
-        children = ", ".join(f"{n:,} of {task} ({reason})" for (task, reason), n in found.added_children.items())
-        found.confirm("replay", children and f", among them these children: {_common.plain(children)},")
-        count, done = found.count, found.run_again()
-    line, facts = replayed(found.queue, done, found)
-    malformed = count - done - len(found.had_succeeded) - len(found.id_taken)
-    found.report(line + _staying(malformed), matched=count, replayed=done, **facts)
+    with _chosen(given, "replayed", "succeeded") as found:
+        # With nothing to check or to ask first, RabbitMQ saves a pass through the dead jobs.
+        done = found.run_again() if given["yes"] and found.named == 1 else 0
+        count = done + len(found.had_succeeded) + len(found.id_taken)
+        if not count and not found.action.stopped:
+            found.check_named()
+            keys = KEYS["signing_keys"].variable
+            if found.reasons & {"unsigned", "bad_signature"} and not os.environ.get(keys):
+                print(
+                    "warning: workers have refused jobs among these for their signatures, and this command has no "
+                    f"keys. Workers with keys will refuse the replayed jobs as unsigned: set {keys}",
+                    file=sys.stderr,
+                )
+            if passed := found.count_passed_children():
+                print(
+                    f"warning: for {passed:,} of these jobs, the parent has gone on without them, and will neither "
+                    "use nor undo what they do. To leave them out, choose jobs by --task or by id",
+                    file=sys.stderr,
+                )
+            children = ", ".join(f"{n:,} of {task} ({reason})" for (task, reason), n in found.added_children.items())
+            found.confirm("replay", children and f", among them these children: {_common.plain(children)},")
+            count, done = found.count, found.run_again()
+        line, facts = replayed(found.queue, done, found)
+        malformed = count - done - len(found.had_succeeded) - len(found.id_taken)
+        found.report(line + found.staying(malformed), matched=count, replayed=done, **facts)
 
 
 @command.command("done", epilog="Example: leveret dead done order-17 --queue payments --result '\"paid\"'")
@@ -236,27 +250,29 @@ def mark_done(result: str, target: str | None, **given: Any) -> None:
     from leveret._admin.marking import result_from_json
     from leveret._programs.loading import default_app, load_app
 
-    found = _Chosen(given)
-    found.check_named()
-    target = target or default_app()
-    tasks: dict[str, Any] = {} if target is None else load_app(target).load()
-    checked = result_from_json(result, found.tasks, tasks)
-    if unknown := ", ".join(sorted(filter(None, found.tasks.difference(tasks)))):
-        print(_common.plain(f"warning: cannot check the result for {unknown}: name its app by --app"), file=sys.stderr)
-    found.confirm("mark", " as done")
-    done = found.mark_done(checked)
-    line = f"{found.queue}: marked {counted(done, 'job')} as done{_staying(found.count - done)}"
-    found.report(line, matched=found.count, done=done)
+    with _chosen(given, "done") as found:
+        found.check_named()
+        target = target or default_app()
+        tasks: dict[str, Any] = {} if target is None else load_app(target).load()
+        checked = result_from_json(result, found.tasks, tasks)
+        if unknown := ", ".join(sorted(filter(None, found.tasks.difference(tasks)))):
+            print(
+                _common.plain(f"warning: cannot check the result for {unknown}: name its app by --app"), file=sys.stderr
+            )
+        found.confirm("mark", " as done")
+        done = found.mark_done(checked)
+        line = f"{found.queue}: marked {counted(done, 'job')} as done{found.staying(found.count - done)}"
+        found.report(line, matched=found.count, done=done)
 
 
 @command.command("drop", epilog="Example: leveret dead drop --queue native --older 30d --yes")
 @_changes
 def drop(**given: Any) -> None:
     """Delete dead JOBs. This cannot be undone. It shows the number of jobs and asks first."""
-    found = _Chosen(given)
-    count = done = found.drop() if given["yes"] and (given["every"] or found.named == 1) else 0  # as in `replay`
-    if not done:
-        found.check_named()
-        found.confirm("drop")
-        count, done = found.count, found.drop()
-    found.report(f"{found.queue}: deleted {counted(done, 'dead job')}", matched=count, dropped=done)
+    with _chosen(given, "dropped") as found:
+        count = done = found.drop() if given["yes"] and (given["every"] or found.named == 1) else 0  # as in `replay`
+        if not done and not found.action.stopped:
+            found.check_named()
+            found.confirm("drop")
+            count, done = found.count, found.drop()
+        found.report(f"{found.queue}: deleted {counted(done, 'dead job')}", matched=count, dropped=done)

@@ -23,6 +23,7 @@ from leveret._base.durations import duration
 from leveret._base.job_ids import shown_id
 from leveret._jobs.states import FINAL
 from leveret.cli import _acting, _common, _search
+from leveret.cli._progress import interruption, long_action
 from leveret.cli.dead import replayed
 from leveret.errors import NotFound
 
@@ -323,10 +324,11 @@ def retry(jobs: tuple[str, ...], queue: str, every: bool, url: str | None, as_js
         raise click.UsageError("Missing JOBs: name some, or add --all.")
     broker = _common.existing_broker(url, grace=5.0)
     wanted = set(jobs)
-    found = Selection(broker, Filter(queues=[queue], ids=jobs), every=every)
-    number, left_out = found.run_again(), len(found.had_succeeded) + len(found.id_taken)
-    line, facts = replayed(queue, number, found)
-    _common.report(url, {"queue": queue, "retried": number, **facts}, line, as_json=as_json)
+    with long_action(url, {"queue": queue, "retried": 0, "succeeded": 0}, as_json=as_json) as action:
+        found = Selection(broker, Filter(queues=[queue], ids=jobs), action, every=every)
+        number, left_out = found.run_again(), len(found.had_succeeded) + len(found.id_taken)
+        line, facts = replayed(queue, number, found)
+        _common.report(url, {"queue": queue, "retried": number, **facts, **interruption(action)}, line, as_json=as_json)
     if number + left_out < len(wanted):
         raise NotFound(
             f"cannot find {len(wanted) - number - left_out} of the {len(wanted)} jobs among the dead jobs of {queue} "

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import click
 
-from leveret._admin.purge import purge, purge_dead
+from leveret._admin.purge import Purged, purge, purge_dead
 from leveret._admin.queues import check_exists
 from leveret._admin.wording import counted
 from leveret.cli import _common
+from leveret.cli._progress import interruption, long_action
 
 __all__ = ["command"]
 
@@ -37,15 +38,15 @@ def command(
     what = f"{'the dead jobs' if dead else 'all queued, scheduled and parked jobs'} of {', '.join(wanted)}"
     if not yes:
         _common.confirm(f"delete {what}", f"Delete {what} at {broker.where()}?")
-    removed: dict[str, int] = {}
-    jobs: dict[str, int] = {}
-    for name in wanted:
-        if dead:
-            removed[name] = jobs[name] = purge_dead(broker, name)
+    delete = purge_dead if dead else purge
+    with long_action(url, {}, as_json=as_json) as action:
+        counts = (Purged(0, 0) if action.stopped else delete(broker, name, action) for name in wanted)
+        done = action.change("deleting", None, lambda: dict(zip(wanted, counts, strict=True)))
+        removed = {name: each.messages for name, each in done.items()}
+        jobs = {name: each.jobs for name, each in done.items()}
+        if as_json:
+            facts = {"dead": dead, "removed": removed, "jobs": jobs, **interruption(action)}
+            _common.emit({"url": _common.shown_url(url), **facts})
         else:
-            removed[name], jobs[name] = purge(broker, name)
-    if as_json:
-        _common.emit({"url": _common.shown_url(url), "dead": dead, "removed": removed, "jobs": jobs})
-    else:
-        for name, number in jobs.items():
-            print(f"{name}: deleted {counted(number, 'dead job' if dead else 'job')}")
+            for name, number in jobs.items():
+                print(f"{name}: deleted {counted(number, 'dead job' if dead else 'job')}")

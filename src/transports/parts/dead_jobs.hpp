@@ -42,6 +42,7 @@ struct dead_fate {
   /// Set if the replay claims a chosen id. The job stays dead while another job has that id, or the success of a later
   /// one is stored. Then this is called, like `if_succeeded`.
   std::function<void()> if_id_taken = {};
+  bool is_last = false;  ///< `revise_dead` may end after this job. RabbitMQ finishes its round of 256 messages
 };
 /// Called on a thread of the transport, and again for the same entry if a transaction is repeated. So it must not block
 /// or count.

@@ -105,7 +105,7 @@ void cancel_step(requests& server, session& db, const std::vector<cancellation>&
 
 /// Removes the dead jobs that do not stay, and publishes their replacements. Returns how many it removed.
 std::uint64_t revise_step(requests& server, session& db, const std::string& queue, const browse_page& page,
-                          const dead_decision& decide) {
+                          const dead_decision& decide, bool& is_over) {
   std::map<std::string, std::vector<result_chunk>> ends;
   const auto ends_of = [&](const std::string& id) {
     const auto known = ends.find(id);
@@ -124,7 +124,9 @@ std::uint64_t revise_step(requests& server, session& db, const std::string& queu
   array results;
   std::vector<gate_entry> child_ends;
   for (const browse_entry& entry : page.entries) {
+    if (is_over) break;
     const dead_fate fate = decide_with_reply(decide, entry, ends_of, is_held);
+    is_over = fate.is_last;
     if (fate.stays) continue;
     const std::int64_t n = chosen.emplace_back(std::stoll(entry.cursor));
     if (fate.result) {
@@ -296,11 +298,12 @@ void revise_dead(requests& server, const std::string& queue, std::vector<std::st
                                                   : db.call("v1_dead_by_id", {word{queue}, array(some)}),
                                       queue, SIZE_MAX);
     while (!page.entries.empty() && std::stoll(page.entries.back().cursor) > p.up_to) page.entries.pop_back();
-    p.removed += revise_step(server, db, queue, page, decide);
+    bool is_over = false;
+    p.removed += revise_step(server, db, queue, page, decide, is_over);
     p.ids_done += some.size();
     if (!page.entries.empty()) p.after = std::stoll(page.entries.back().cursor);
     const bool more = ids.empty() ? page.entries.size() == most : p.ids_done < ids.size();
-    return more ? std::nullopt : std::optional(p.removed);
+    return more && !is_over ? std::nullopt : std::optional(p.removed);
   };
   server.ask<std::uint64_t>(doing, std::move(then), std::move(step));
 }

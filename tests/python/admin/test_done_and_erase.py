@@ -163,7 +163,7 @@ def stored(folder):
 
 
 def test_erased_jobs_leave_nothing_and_the_others_of_their_message_stay(app, tmp_path, monkeypatch):
-    monkeypatch.setattr(erasing, "_PAGE", 2)
+    monkeypatch.setattr("leveret._base.long_action._LARGEST_PAGE", 2)
     app.tasks["greet"].send_many([("ann@example.com",), ("bob",), ("ann@example.com",)])
     run(app, "pay", "ann@example.com", id="order-17")
     assert "ann@example.com" in stored(tmp_path)

@@ -182,6 +182,7 @@ class dead_pass final : public channel_events, public std::enable_shared_from_th
     job.cursor = std::to_string(hash) + ":" + (death ? job.id : std::to_string(equal_[hash]++));
     if (death && !seen_.insert(job.cursor).second) return true;
     dead_fate fate = visitor_.enough() ? dead_fate{} : visitor_.visit(job);
+    if (fate.is_last) ahead_ = 0;
     if (fate.stays) return false;
     out.leaving.emplace_back(job, std::move(fate));
     return true;

@@ -96,13 +96,16 @@ bool store::revise_step(revise_state& r, const std::string& name, const std::vec
     page.more = last != ids.end();
     r.after = last - ids.begin();
   }
+  bool is_over = false;
   for (const browse_entry& e : page.entries) {
+    if (is_over) break;
     const std::int64_t n = std::stoll(e.cursor);
     if (n > r.up_to) return !ids.empty() && page.more;
     if (ids.empty()) r.after = n;
     const dead_fate fate = decide_with_reply(
         decide, e, [this](const std::string& id) { return results_of(id); },
         [this, now](const std::string& key) { return holder_.query(key, now).next(); });
+    is_over = fate.is_last;
     if (fate.stays) continue;
     if (fate.publish) {
       // A job is replayed without its idempotency key if another job has that now.
@@ -116,7 +119,7 @@ bool store::revise_step(revise_state& r, const std::string& name, const std::vec
     --tallies_[r.queue].dead;
     ++r.left;
   }
-  return page.more;
+  return page.more && !is_over;
 }
 
 std::optional<std::int64_t> store::ready_place(message_key msg, queue_key queue) {
