@@ -4,7 +4,7 @@ import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 
 import { address, go, type Query, query } from "./address";
 import type { Count } from "./answers";
-import { about, type Answer, clock } from "./server";
+import { about, type Answer, clock, running } from "./server";
 import { amount, exact, number, relative, stateName } from "./words";
 
 /** Rows of a table. A browser is slow with thousands, and nobody reads them. */
@@ -268,6 +268,7 @@ export function Dialog({ title, yes, no = "Cancel", danger, children, onYes, onC
     }
   };
   const closed = (): void => {
+    if (busy && running.value) running.value.stop = true;
     onClose();
     // The button that opened it may be gone with its row.
     if (document.activeElement === document.body) document.querySelector("h1")?.focus();
@@ -277,6 +278,7 @@ export function Dialog({ title, yes, no = "Cancel", danger, children, onYes, onC
       <form onSubmit={(event) => void submit(event)}>
         <h2 id="dialog-title">{title}</h2>
         {children}
+        {busy && running.value?.line && <p role="status">{running.value.line}</p>}
         {error && (
           <p class="notice bad" role="alert">
             {error}
@@ -284,7 +286,7 @@ export function Dialog({ title, yes, no = "Cancel", danger, children, onYes, onC
         )}
         <footer>
           <button type="button" onClick={() => dialog.current?.close()}>
-            {no}
+            {busy && running.value ? "Stop" : no}
           </button>
           <button type="submit" class={danger ? "danger" : "primary"} disabled={busy || !yes}>
             {busy ? "Working…" : (yes ?? "…")}

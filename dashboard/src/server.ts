@@ -7,6 +7,7 @@ import type { About } from "./answers";
 const EVERY = 2000;
 const PATIENCE = 20_000;
 const KEPT = 40;
+const LONG = ["replay", "drop", "done", "erase", "cancel-all"];
 
 export interface Answer<Data> {
   data?: Data;
@@ -154,6 +155,7 @@ export function useData<Data>(name: string, parameters: Record<string, string> =
 
 /** Sends an action. Throws an error with the server's sentence if it refuses. */
 export async function act<Result = unknown>(name: string, body: object): Promise<Result> {
+  if (LONG.includes(name) && !("token" in body)) return actLong(name, body);
   let response: Response;
   try {
     response = await request(`act/${name}`, {
@@ -167,8 +169,26 @@ export async function act<Result = unknown>(name: string, body: object): Promise
   }
   if (!response.ok) throw new Error(await told(response));
   const result = (await response.json()) as Result;
-  if (name !== "count") refresh();
+  if (name !== "count" && name !== "progress") refresh();
   return result;
+}
+
+/** The change of many jobs that is under way. Set `stop` to end it early. */
+export const running = signal<{ line: string; stop: boolean } | null>(null);
+
+async function actLong<Result>(name: string, body: object): Promise<Result> {
+  const token = crypto.getRandomValues(new Uint32Array(4)).join("-");
+  let own = (running.value = { line: "", stop: false });
+  const show = ({ line }: { line: string }): void => {
+    if (line && running.value === own) own = running.value = { ...own, line };
+  };
+  const timer = setInterval(() => void act<{ line: string }>("progress", { token, stop: own.stop }).then(show, () => null), 500);
+  try {
+    return await act<Result>(name, { ...body, token });
+  } finally {
+    clearInterval(timer);
+    if (running.value === own) running.value = null;
+  }
 }
 
 /** Sends an action and shows its end, or why it failed, at the top of the page. */

@@ -21,6 +21,7 @@ from leveret._admin.waiting_jobs import cancel_matching, count_matching, delayed
 from leveret._admin.wording import counted, first_of
 from leveret._base.controls import plain
 from leveret._base.job_ids import with_slash
+from leveret._base.long_action import LongAction
 from leveret._jobs.job import place_of
 from leveret._jobs.telling import tell_typed
 from leveret.dashboard.filters import filter_of
@@ -55,6 +56,7 @@ class Actions:
         self._scrubber = scrubber
         self._broker = broker
         self._hiding = hiding
+        self._running: dict[str, LongAction] = {}
         self.names: dict[str, Callable[[dict[str, Any], str], dict[str, Any]]] = {
             "count": self._count,
             "replay": lambda body, who: self._change("replayed", _replay, body, who),
@@ -63,6 +65,7 @@ class Actions:
             "erase": self._erase,
             "cancel": self._cancel,
             "cancel-all": self._cancel_all,
+            "progress": self._progress,
             "run-now": self._run_now,
             "tell": self._tell,
             "stack": self._stack,
@@ -97,16 +100,36 @@ class Actions:
         count, more = self._broker.ask_apart(lambda client: count_dead(client, dead), _LONG)
         return {"found": {"count": count, "more": more}, "until": until}
 
+    def _progress(self, body: dict[str, Any], _who: str) -> dict[str, Any]:
+        """Show or stop the change whose request has the same token. Another process of the site may run it."""
+        action = self._running.get(_text(body, "token"))
+        if action is not None and body.get("stop") is True:
+            action.progress.stop()
+        return {"line": "" if action is None else action.line}
+
+    @contextmanager
+    def _long_action(self, body: dict[str, Any], did: str, which: str) -> Generator[LongAction]:
+        """Yield the action for a change of many jobs, and log its failure."""
+        token = str(body.get("token"))
+        action = self._running[token] = LongAction()
+        try:
+            yield action
+        except Exception as error:
+            _note("%s at most: %s; then it failed: %s", did, which, error)
+            raise
+        finally:
+            self._running.pop(token, None)
+
     def _change(
         self, what: str, do: Callable[[Selection], dict[str, Any]], body: dict[str, Any], who: str
     ) -> dict[str, Any]:
         meant = _dead(body, _until(body, "died"), self._hiding)
 
         def change(client: Client) -> dict[str, Any]:
-            found = Selection(client, meant, with_children=do is _replay and body.get("with_children") is True)
+            found = Selection(client, meant, action, with_children=do is _replay and body.get("with_children") is True)
             return do(found) | _left(found.undecided)
 
-        with _noting_failure(f"{who} {what} a part of the dead jobs", _words(meant)):
+        with self._long_action(body, f"{who} {what} a part of the dead jobs", _words(meant)) as action:
             answer = self._broker.ask_apart(change, _LONG)
         _note("%s %s %s: %s", who, what, counted(answer["done"], "dead job"), _words(meant))
         return answer
@@ -126,9 +149,9 @@ class Actions:
         # The log must not keep the text that is to be erased.
         texts = meant._replace(contains=meant.contains and "…", error=meant.error and "…", cause=meant.cause and "…")
         which = _words(texts)
-        with _noting_failure(f"{who} erased a part of the jobs", which):
-            chosen = self._broker.ask_apart(lambda client: choose(client, meant), _LONG)
-            done = self._broker.ask_apart(lambda client: erase(client, chosen), _LONG)
+        with self._long_action(body, f"{who} erased a part of the jobs", which) as action:
+            chosen = self._broker.ask_apart(lambda client: choose(client, meant, action), _LONG)
+            done = self._broker.ask_apart(lambda client: erase(client, chosen, action), _LONG)
         _note("%s erased %s: %s", who, counted(done.jobs, "job"), which)
         self._scrubber.look()
         if meant.ids:
@@ -147,8 +170,8 @@ class Actions:
         until = _until(body, "were sent")
         meant = _unfinished(body, until, self._hiding)
         which = f"{_words(meant)} ({', '.join(meant.states) or 'unfinished'})"
-        with _noting_failure(f"{who} cancelled a part of the jobs", which):
-            done = self._broker.ask_apart(lambda client: cancel_matching(client, meant, until), _LONG)
+        with self._long_action(body, f"{who} cancelled a part of the jobs", which) as action:
+            done = self._broker.ask_apart(lambda client: cancel_matching(client, meant, until, action), _LONG)
         count = done.waiting + done.running
         _note("%s cancelled %s: %s", who, counted(count, "job"), which)
         return _matches(done)
@@ -301,15 +324,6 @@ def _refuse_blanks(fields: dict[str, str | None], ids: Iterable[str] = ()) -> No
 def _note(text: str, *values: object) -> None:
     """Log a change. The site's own handlers may write users' text to a terminal."""
     _log.warning(text, *(plain(str(value)) for value in values))
-
-
-@contextmanager
-def _noting_failure(did: str, which: str) -> Generator[None]:
-    try:
-        yield
-    except Exception as error:
-        _note("%s at most: %s; then it failed: %s", did, which, error)
-        raise
 
 
 def _words(meant: Filter) -> str:
