@@ -323,3 +323,60 @@ def test_a_field_does_not_overrule_the_argument_with_its_name(site):
     with pytest.raises(ValueError, match="erased 1 job, but cannot tell"):
         site.app.erase(contains="tenant=17")
     assert [job.args[0] for job in site.app.jobs(contains="tenant=17")] == [18]
+
+
+def test_without_the_app_a_field_does_not_overrule_an_argument_without_a_name(site):
+    site.finish(site.ingest.send(18, {"tenant": 17}))
+    with leveret.App(site.url) as bare, pytest.raises(ValueError, match="erased 0 jobs, but cannot tell"):
+        bare.erase(contains="tenant=17")
+
+
+@on(*WITH_GATES)
+def test_cancel_all_leaves_a_job_that_has_got_a_matching_ones_id_since_the_search(site, monkeypatch):
+    first = site.refund.options(delay=3600).send(17)
+    families = waiting_jobs._families  # noqa: SLF001 - the last part of the search
+
+    def reuse_id(*args):
+        first.cancel()
+        site.refund.options(delay=3600).send(4)
+        return families(*args)
+
+    monkeypatch.setattr(waiting_jobs, "_families", reuse_id)
+    meant = Filter([site.queue], contains="tenant=17", known=site.app.tasks, in_store=True)
+    assert (waiting_jobs.cancel_matching(site.client, meant, LATER).waiting, site.args("scheduled")) == (0, [(4,)])
+
+
+@on(*WITH_GATES)
+@pytest.mark.parametrize("how", ["by a filter", "as children"])
+def test_the_permit_of_a_cancelled_job_lets_out_no_other_cancelled_one(site, how, monkeypatch):
+    monkeypatch.setattr("leveret._base.long_action._LARGEST_PAGE", 1)
+    jobs = 3 if how == "by a filter" else 300  # the core takes jobs out of 200 messages at a time
+
+    @site.app.task(name="limited", queue=site.queue, limit=leveret.at_most(1, name=site.id, until="end"))
+    def limited(number: int) -> None:
+        site.ran.append(number)
+        raise leveret.RetryAfter(3600)
+
+    @site.app.task(name="parent", queue=site.queue)
+    def parent() -> None:
+        leveret.current_job().start("children", [limited.args(n) for n in range(jobs)]).ends()
+
+    top = [limited.send(n) for n in range(jobs)] if how == "by a filter" else [parent.send()]
+    with site.app.worker(queues=[site.queue]):
+        until(lambda: site.ran and len([*site.app.jobs(waits_for="limit", queue=site.queue)]) == jobs - 1, "they wait")
+        until(lambda: site.args("scheduled"), "the holder waits for its retry")
+        if how == "by a filter":
+            waiting_jobs.cancel_matching(Slow(site), Filter([site.queue], in_store=True), LATER)
+        else:
+            top[0].cancel()
+    site.app.worker(queues=[site.queue]).run_until_idle(PATIENCE)
+    assert (len(site.ran), site.args("parked"), site.args("scheduled")) == (1, [], [])
+
+
+@on("rabbitmq+redis")
+def test_a_job_stays_dead_between_the_release_of_its_id_and_the_result_of_a_later_success(site):
+    site.refund.send(1)
+    site.work_until(1, "dead")
+    site.finish(site.refund.send(2))
+    site.client.erase([f"{site.id}/1"])  # leaves the store as it is between these two writes
+    assert site.replay() == (0, 1)
