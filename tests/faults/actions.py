@@ -22,7 +22,21 @@ from faults.asking import listed
 from faults.cast import children_of
 from faults.holdups import change_password, cut_off, fill_window, refuse_replies, run_long_job
 from faults.lives import REWIND, STARTS_ONCE
-from faults.plan import QUEUES, RETRIES, SECONDS, Job, Odds, plan_batch, plan_send, plan_targets
+from faults.plan import (
+    ID_STARTS,
+    LOOK_ALIKES,
+    QUEUES,
+    RETRIES,
+    SECONDS,
+    TENANT,
+    Job,
+    Odds,
+    plan_batch,
+    plan_look_alikes,
+    plan_parents,
+    plan_send,
+    plan_targets,
+)
 from faults.rules import LAST_SECOND
 
 if TYPE_CHECKING:
@@ -32,6 +46,7 @@ if TYPE_CHECKING:
 
     from faults.day import Day
     from faults.ledger import Entry
+    from faults.lives import Life
     from faults.real_day import RealDay
 
     T = TypeVar("T")
@@ -69,11 +84,85 @@ def cancel_workflow(day: Day, _chance: Random) -> None:
     day.cancel([job for job in day.jobs if "catch" in job.features][:3])
 
 
-def cancel_all(day: Day, chance: Random) -> None:
+def cancel_all(day: Day, chance: Random, queue: str = "") -> None:
     """Cancel the jobs of a queue by a filter."""
-    queue = chance.choice(day.queues)
+    queue = queue or chance.choice(day.queues)
     with day.doing("cancel", queue=queue), suppress(leveret.NotFound):
         cancel_matching(connection_of(day.app).client(), Filter(queues=[queue], in_store=True), now())
+
+
+def _await(day: Day, jobs: Sequence[Job], is_there: Callable[[Life], object]) -> bool:
+    """Wait until the ledger says something of each job. Give up in time: their queue may be paused or full."""
+    for _ in range(15):
+        lives = day.story().lives
+        if all(is_there(lives[job.name]) for job in jobs):
+            return True
+        day.wait(0.2)
+    return False
+
+
+def _has_ended(life: Life) -> bool:
+    return any(witness == "sender" for _, _, witness in life.ends)
+
+
+def cancel_parents(day: Day, chance: Random) -> None:
+    """Cancel the jobs of a queue in which parents with chosen ids are parked for their children."""
+    queue = chance.choice(QUEUES)
+    day.send(parents := plan_parents(day.new_name(), queue))
+    _await(day, parents, lambda life: any(run.how for run in life.runs))
+    day.wait(LAST_SECOND + 0.1)
+    cancel_all(day, chance, queue)
+
+
+def _tenants_filter(day: Day, chance: Random) -> tuple[Filter, list[str]]:
+    """Return a filter for one tenant, which may lack the app, and the names of the jobs that it is sure of."""
+    known = day.app.tasks if chance.random() < 0.6 else {}
+    own = [job for job in day.with_tenants if LOOK_ALIKES[job.look_alike][0] == TENANT]
+    meant = Filter(contains=f"tenant={TENANT}", known=known, in_store=True)
+    return meant, [job.name for job in own if known or job.by_keywords]
+
+
+def cancel_tenant(day: Day, chance: Random) -> None:
+    """Cancel the jobs of a tenant among others whose arguments look alike."""
+    day.send(plan_look_alikes(chance, day.new_name(), delay=3))
+    meant, names = _tenants_filter(day, chance)
+    with day.doing("cancel", jobs=names, by_filter=True):
+        cancel_matching(connection_of(day.app).client(), meant, now())
+
+
+def change_tenants_dead(day: Day, chance: Random) -> None:
+    """Replay or delete the dead jobs of a tenant among others whose arguments look alike."""
+    day.send(jobs := plan_look_alikes(chance, day.new_name(), fails=1))
+    _await(day, jobs, _has_ended)
+    meant, names = _tenants_filter(day, chance)
+    if dead := {name_in(job.args): job for job in listed(day, "dead")}:  # the ids leave out jobs that die later
+        meant = meant._replace(
+            queues=sorted({job.queue for job in dead.values()}), ids=[job.id for job in dead.values()]
+        )
+        found, action = Selection(connection_of(day.app).client(), meant), chance.choice(("replay", "drop"))
+        for name in (names := [name for name in names if name in dead]):
+            day.ledger.note("saw", name, by="an operator", state="dead")
+            (day.folder / f"mended-{name}").touch()
+        with day.doing(action, jobs=names):
+            found.run_again() if action == "replay" else found.drop()
+
+
+def replay_reused_id(day: Day, chance: Random) -> None:
+    """Give the id of a dead job to another one, which then waits or has succeeded. The dead job must not run again."""
+    name = day.new_name()
+    options = {"queue": chance.choice(QUEUES), "max_retries": 0, "id": f"{chance.choice(ID_STARTS)}-{name}"}
+    first = Job(f"{name}-0", ["id"], options, fails=1)
+    later = Job(f"{name}-1", ["id"], options | {"delay": chance.choice((0.01, 2))})
+    day.send([first], loses_id=True)
+    if not _await(day, [first], _has_ended):
+        return
+    if dead := {name_in(job.args): job for job in listed(day, "dead") if name_in(job.args) == first.name}:
+        day.send([later])
+        day.wait(chance.choice((0, 0.5)))
+        with day.doing("replay in vain", jobs=[first.name]):
+            selection(day, dead).run_again()
+        with day.doing("drop", jobs=[first.name]):  # other actions would take the id for its own
+            selection(day, dead).drop()
 
 
 def purge(day: Day, chance: Random, queue: str = "") -> None:
@@ -201,6 +290,10 @@ OPERATORS = {
     "cancel": Action(Odds(3), cancel),
     "cancel a workflow": Action(Odds(1, "sql"), cancel_workflow),
     "cancel all": Action(Odds(1, "sql"), cancel_all),
+    "cancel parked parents": Action(Odds(0.7, "sql"), cancel_parents),
+    "cancel a tenant": Action(Odds(1, "sql"), cancel_tenant),
+    "change a tenant's dead jobs": Action(Odds(0.7), change_tenants_dead),
+    "replay a reused id": Action(Odds(0.7, "store"), replay_reused_id),
     "purge": Action(Odds(0.7), purge),
     "replay": Action(Odds(3), replay),
     "drop": Action(Odds(1), drop),

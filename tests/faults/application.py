@@ -124,10 +124,14 @@ class Site:
             self._add_django(url)
 
     def _add_tasks(self, used: list[str]) -> None:
-        def work(name: str, planned: dict[str, Any], tokens: int = 1) -> str:  # noqa: ARG001 - for the limit
+        def work(name: str, planned: dict[str, Any], tokens: int = 1, tenant: int = 0, document: Any = None) -> str:
+            del tokens, tenant, document  # for limits and filters
             return self.work(name, planned)
 
-        async def work_async(name: str, planned: dict[str, Any], tokens: int = 1) -> str:  # noqa: ARG001 - the same
+        async def work_async(
+            name: str, planned: dict[str, Any], tokens: int = 1, tenant: int = 0, document: Any = None
+        ) -> str:
+            del tokens, tenant, document
             with self.run(name, planned):
                 await self._pass_async(planned["seconds"])
             return name

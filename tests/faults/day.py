@@ -22,7 +22,7 @@ from faults.asking import WAYS, answers
 from faults.deploy_rules import RULE, WORDS
 from faults.ledger import Entry, ledger_of
 from faults.lives import FINISHED, Story
-from faults.plan import NATIVE_QUEUE, NEXT_WEEK, QUEUES, make_plan
+from faults.plan import LOOK_ALIKES, NATIVE_QUEUE, NEXT_WEEK, QUEUES, make_plan
 from faults.rules import COUNTED, RULES, Breach, Verdict, check_rest, judge
 
 if TYPE_CHECKING:
@@ -82,6 +82,8 @@ class Day(ABC):
         self.queues = [*QUEUES, *([NATIVE_QUEUE] if "native" in plan.features else [])]
         self.sends: list[list[Sent]] = []
         self.paused: set[str] = set()
+        self.with_tenants: list[Job] = []
+        self._without_ids: list[Sent] = []
         self._now = 0.0
         self._agenda: list[tuple[float, int, Callable[[], object]]] = []
         self._numbers = count()
@@ -146,11 +148,12 @@ class Day(ABC):
         """Return a name for jobs that the plan does not have."""
         return f"extra{next(self._numbers)}"
 
-    def send(self, jobs: Sequence[Job]) -> list[Sent]:
-        """Send jobs that have the same features."""
+    def send(self, jobs: Sequence[Job], *, loses_id: bool = False) -> list[Sent]:
+        """Send jobs that have the same features. With `loses_id` nobody uses their ids, which later jobs will get."""
         features = jobs[0].features
         for job in jobs:
             note_sending(self.ledger, asdict(job))
+        self.with_tenants += jobs if "tenant" in features else ()
         if "send_many" in features:
             handles = self._sender(jobs[0]).send_many(map(self._arguments, jobs))
             sent = [self._accepted(job, handle) for job, handle in zip(jobs, handles, strict=True)]
@@ -160,7 +163,10 @@ class Day(ABC):
         else:
             sent = list(map(self._send_one, jobs))
         if new := [job for job in sent if job.handle is not None and not job.handle.duplicate]:
-            self.sends.append(new)
+            if loses_id:
+                self._without_ids += [Sent(job.name, job.features) for job in new]
+            else:
+                self.sends.append(new)
             if "ignore_result" not in features:
                 for job in new:
                     self.ledger.note("awaits", job.name)
@@ -176,11 +182,17 @@ class Day(ABC):
         planned = with_load(asdict(job), job.features) | changes
         if "batch" in job.features:
             return (planned,)
+        if "tenant" in job.features and not job.by_keywords:
+            return job.name, planned, job.tokens, *LOOK_ALIKES[job.look_alike]
         return (job.name, planned, job.tokens) if "cost" in job.features else (job.name, planned)
+
+    def _send_plainly(self, job: Job, **changes: Any) -> leveret.Job[Any]:
+        keywords = zip(("tenant", "document"), LOOK_ALIKES[job.look_alike], strict=True) if job.by_keywords else ()
+        return self._sender(job).send(*self._arguments(job, **changes), **dict(keywords))
 
     def _send_one(self, job: Job) -> Sent:
         send = next((send for name, send in self._WAYS.items() if name in job.features), None)
-        return send(self, job) if send else self._accepted(job, self._sender(job).send(*self._arguments(job)))
+        return send(self, job) if send else self._accepted(job, self._send_plainly(job))
 
     def _accepted(self, job: Job, handle: leveret.Job[Any], result_id: str = "") -> Sent:
         if not handle.duplicate:
@@ -190,8 +202,8 @@ class Day(ABC):
     def _send_twice(self, job: Job) -> Sent:
         """Send a job that is not due this week and would be dead if it ran. Then replace it with the planned one."""
         options = {name: value for name, value in job.options.items() if name != "expires"} | {"delay": NEXT_WEEK}
-        first = self._sender(replace(job, options=options)).send(*self._arguments(job, load="stale"))
-        second = self._sender(job).send(*self._arguments(job))
+        first = self._send_plainly(replace(job, options=options), load="stale")
+        second = self._send_plainly(job)
         return self._accepted(job, first if second.duplicate else second)
 
     def _send_celery(self, job: Job) -> Sent:
@@ -260,7 +272,7 @@ class Day(ABC):
     def look(self, *, last: bool, alive: Iterable[int] = ()) -> tuple[list[Entry], list[Breach]]:
         """Ask in all ways, and count. Return entries for the ledger, and the rules that they would break."""
         since, lives = time.monotonic(), self.story().lives
-        known = {job.name: job for job in self.jobs}
+        known = {job.name: job for job in self.jobs + self._without_ids}
         for name, life in lives.items():
             ids = [each.id for each in life.entries["began"]]
             known.setdefault(name, Sent(name, life.planned.features, ids[-1] if ids else ""))

@@ -14,7 +14,7 @@
 | asked | a way of asking | `way`, `answer`; `states`: those that the answer may stand for; `error` of a dead job |
 | awaits | a sender, before it waits for the result | |
 | gave up | a sender whose wait has ended without an end of the job | `error` |
-| did | an operator, before the action | `action`; `jobs` or `queue` |
+| did | an operator, before the action | `action`; `jobs` or `queue`; `by_filter` if a filter means `jobs` |
 | done | an operator, after it | the same |
 | fault | whoever breaks something | `name`, `kind`; if it is partial, `spared`: the other workers |
 | cut off | the same, when one worker loses a server | `worker`, `part`; `notice`: seconds until that must be noticed |

@@ -6,6 +6,7 @@ To add a feature of jobs, add a row to FEATURES. What operators do and what brea
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
+from itertools import product
 from random import Random
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -23,6 +24,20 @@ TOKENS = 12
 """The limit of jobs with a cost."""
 CALL = 8
 """The most jobs in a call of a batch task."""
+TENANT = 17
+"""Operators act on the jobs with `tenant=17`."""
+LOOK_ALIKES = (
+    (TENANT, 4),
+    (TENANT, {"tenant": 4}),
+    (4, TENANT),
+    (4, [TENANT]),
+    (4, {"tenant": TENANT}),
+    (4, f"/documents?tenant={TENANT}"),
+    (TENANT * 10, 4),
+)
+"""The arguments `tenant` and `document` of jobs with the feature "tenant"."""
+ID_STARTS = ("0", "id")
+"""Of chosen ids, which then sort before or after those that Leveret makes."""
 
 SETUPS = {
     "memory": {"store", "sql"},
@@ -57,6 +72,10 @@ class Job:
     """Its cost."""
     spoils: bool = False
     """Whether its failure is that of its whole call."""
+    look_alike: int = 0
+    """Its place in LOOK_ALIKES."""
+    by_keywords: bool = False
+    """Whether these arguments are sent with their names."""
 
 
 class Feature(NamedTuple):
@@ -115,7 +134,9 @@ FEATURES = {
         "store",
         "send_many celery chain django idempotency_key",
     ),
-    "id": Feature(0.3, lambda _, name: {"id": f"id-{name}"}, excludes="send_many celery chain django"),
+    "id": Feature(
+        0.3, lambda chance, name: {"id": f"{chance.choice(ID_STARTS)}-{name}"}, excludes="send_many celery chain django"
+    ),
     "replace": Feature(  # an earlier send with the key must not run
         0.4,
         lambda _, name: {"unique_until": "start", "idempotency_key": name, "replace": True},
@@ -132,6 +153,7 @@ FEATURES = {
     "failures": Feature(0.45, excludes="chain", days=0.9),
     "ignore_result": Feature(0.2, lambda *_: {"ignore_result": True}, excludes="celery chain django receive"),
     "large": Feature(0.25, excludes="native", most=4, days=0.4),  # its argument, its children's, and a step
+    "tenant": Feature(0.4, excludes=f"send_many {_OTHER_TASKS} batch", days=0.5),
 }
 RETRIES = 3
 """Of jobs that have no option for it."""
@@ -218,6 +240,8 @@ def plan_send(chance: Random, name: str, plan: Plan, work: float, wanted: Iterab
             job.spoils = "batch" in features and chance.random() > 0.4
         if "cost" in features:
             job.tokens = chance.choice((0, 1, 2, 5, TOKENS))
+        if "tenant" in features:
+            job.look_alike, job.by_keywords = chance.randrange(len(LOOK_ALIKES)), chance.random() < 0.3
         if "children" in features or "chain" in features:
             job.children = _children(chance, job)
         jobs.append(job)
@@ -236,6 +260,27 @@ def plan_batch(chance: Random, name: str, plan: Plan, seconds: float) -> tuple[J
     options = {"queue": chance.choice(QUEUES), "max_retries": RETRIES, "ignore_result": "ignore_result" in features}
     times = [*chance.choices((0.0, 0.0, 0.03), k=10), seconds]
     return tuple(Job(f"{name}-{number}", features, options, each) for number, each in enumerate(times))
+
+
+def plan_look_alikes(chance: Random, name: str, fails: int = 0, **options: Any) -> list[Job]:
+    """Plan a job for each of LOOK_ALIKES, with and without the names of its arguments."""
+    options = {"queue": chance.choice(QUEUES), "max_retries": 0, **options}
+    kinds = product(range(len(LOOK_ALIKES)), (False, True))
+    return [
+        Job(f"{name}-{number}", ["tenant"], options, fails=fails, look_alike=place, by_keywords=by_keywords)
+        for number, (place, by_keywords) in enumerate(kinds)
+    ]
+
+
+def plan_parents(name: str, queue: str) -> list[Job]:
+    """Plan workflows whose children wait in the same queue, with ids that sort before and after theirs."""
+    options = {"queue": queue, "max_retries": RETRIES}
+    parents = [
+        Job(f"{name}-{n}", ["children", "id"], options | {"id": f"{ID_STARTS[n % 2]}-{name}-{n}"}) for n in range(6)
+    ]
+    for parent in parents:
+        parent.children = [Job(f"{parent.name}.0", ["child"], options | {"delay": 5})]
+    return parents
 
 
 def _children(chance: Random, parent: Job) -> list[Job]:

@@ -458,19 +458,34 @@ def check_undo(life: Life) -> Iterator[Breach]:
             yield Breach(8, life.name, f"it has undone its work before a run of {child.name} had ended", time=released)
 
 
+def _was_woken(life: Life, did: Entry) -> bool:
+    """Tell whether a parent that was parked before a cancellation has seen a child end by that."""
+    before = [run for run in life.runs if run.began < did.time]
+    if not before or before[-1].how != "waits" or before[-1].left > did.time - LAST_SECOND:
+        return False
+    children = (life.story.lives[name] for name in life.planned.children if name in life.story.lives)
+    return any(
+        (state, witness) == ("cancelled", "parent") and min(child.times_of("cancel", "purge"), default=0) >= did.time
+        for child in children
+        for _, state, witness in child.ends
+    )
+
+
 def check_cancel_all(life: Life) -> Iterator[Breach]:
-    """Check that a cancellation by a filter has reached a job, wherever that was. RabbitMQ hides its own jobs."""
+    """Check that a cancellation by a filter has reached a job before its children. RabbitMQ hides its own jobs."""
     story = life.story
     if "catch" in life.planned.features or life.faults or life.times_of("replay"):
         return
-    by_filter = [each for each in story.actions if each.action == "cancel" and hasattr(each, "queue")]
+    by_filter = [each for each in story.actions if each.action == "cancel" and {"queue", "by_filter"} & {*vars(each)}]
     begins, ends = ([each for each in by_filter if each.what == what] for what in ("did", "done"))
     for did, done in zip(begins, ends, strict=False):
         has_left_rabbitmq = any(run.left < did.time - LAST_SECOND for run in life.runs) and not _may_go_back(life)
         is_listed = life.accepted < did.time and ("rabbitmq" not in story.day.has or has_left_rabbitmq)
-        if is_listed and did.queue == life.planned.options["queue"]:
+        if is_listed and (life.name in did.jobs if "jobs" in vars(did) else did.queue == life.planned.options["queue"]):
             for run in (run for run in life.runs if run.began > done.time + LAST_SECOND + story.day.slack):
-                yield Breach(3, life.name, "it ran after all jobs of its queue were cancelled", time=run.began)
+                yield Breach(3, life.name, "it ran after a filter had cancelled it", time=run.began)
+            if _was_woken(life, did):
+                yield Breach(3, life.name, "it went on without a child that was cancelled with it", time=did.time)
 
 
 def _for_each_job(check: Callable[[Life], Iterator[Breach]]) -> Callable[[Story], Iterator[Breach]]:

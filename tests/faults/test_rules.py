@@ -73,6 +73,9 @@ class Book:
     def cancelled_workflow(self) -> Self:
         return self.send("catch").begin().effect("reserve").leave("waits").do("cancel")
 
+    def parked_parent(self) -> Self:
+        return self.send("children").run("waits").send(job="a.0").later()
+
     def saw(self, state: str, by: str = "sender") -> Self:
         return self.note("saw", by=by, state=state)
 
@@ -137,6 +140,7 @@ GOOD = {
     "a cancellation": Book().send().do("cancel").saw("cancelled").rest("cancelled", last=True),
     "an undo": Book().cancelled_workflow().begin().effect("release").leave("undone").saw("cancelled"),
     "an undo after the last retry": Book().send("catch").run("raised").run("raised", 1).do("cancel").run("undone"),
+    "a parent without its child": Book().parked_parent().do("cancel").saw("cancelled", "parent"),
     "an expiry": Book().send(expires=1).saw("expired"),
     "a short wait": Book().send().pulses(10).run().pulses(20),
     "a wait on a busy machine": Book().send().pulses(30, late=1).run(),
@@ -199,6 +203,10 @@ BROKEN = {
     "undone and succeeded": (8, Book().cancelled_workflow().begin().effect("release").leave().saw("succeeded")),
     "an undo beside a child": (8, Book().cancelled_workflow().begin().send(job="a.0").begin().effect("release")),
     "missed by a filter": (3, Book().send().do("cancel", queue="q").later().run()),
+    "missed by a tenant's filter": (3, Book().send().do("cancel", jobs=["a"], by_filter=True).later().run()),
+    "another tenant's job": (1, Book().send().do("cancel", jobs=["b"], by_filter=True).saw("cancelled")),
+    "woken by a filter": (3, Book().parked_parent().do("cancel", queue="q").saw("cancelled", "parent")),
+    "a replay beside a later job": (1, Book().send(max_retries=0).run("raised").do("replay in vain").run()),
     "a child is sent twice": (8, Book().send().begin().fault().begin(id_="2")),
     "repeated for another worker's outage": (1, Book().send().run().fault("outage", spared=[1]).run()),
     "waits beside an idle worker": (9, Book().send().pulses(11, "another queue").run()),

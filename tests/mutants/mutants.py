@@ -434,6 +434,14 @@ MUTANTS = (
         rule=1,
     ),
     RuleMutant(
+        "rule 1: an action changes each job that may match",
+        "python/leveret/_admin/job_filter.py",
+        "if self.is_picked or not is_named(self.contains):",
+        "if self.is_picked or is_named(self.contains) or not self.ids:",
+        rule=1,
+        action="cancel a tenant",
+    ),
+    RuleMutant(
         "rule 2: no checkpoints",
         "src/worker/checkpoints.cpp",
         "if (!std::exchange(ticking_, true))",
