@@ -175,10 +175,6 @@ class client {
   [[nodiscard]] std::uint64_t mark_done(const std::string& queue, const std::vector<std::string>& ids,
                                         const std::string& result, const std::vector<std::string>& cursors = {},
                                         const shared_progress& progress = nullptr);
-  /// Erases the results, lines in records, dead records, steps and progress of those jobs that have finished. Answers
-  /// in the order of `job_ids`. Without `is_database` it looks for dead records only in `queues`.
-  [[nodiscard]] std::vector<erase_outcome> erase(const std::vector<std::string>& job_ids,
-                                                 const std::vector<std::string>& queues = {});
   /// Cancels jobs, their children and theirs. Returns, in the order of `job_ids`, whether each one has ended
   /// immediately. With `is_database`, a waiting job leaves its message. If no record says where a job has moved,
   /// `message_ids` must name that message. Throws std::invalid_argument for an invalid id, and unsupported.

@@ -19,7 +19,6 @@
 #include "sending/client.hpp"
 #include "sending/client_state.hpp"
 #include "sending/early_ender.hpp"
-#include "sending/job_eraser.hpp"
 
 namespace leveret::core {
 
@@ -88,11 +87,6 @@ found_messages client::find_message(const message_search& search) {
   return state_->wait_for<found_messages>([&](transport& t, const auto& then) {
     t.index() != nullptr ? t.index()->find_message(search, then) : then({}, {});
   });
-}
-
-std::vector<erase_outcome> client::erase(const std::vector<std::string>& job_ids,
-                                         const std::vector<std::string>& queues) {
-  return job_eraser(*this).erase(job_ids, queues);
 }
 
 std::vector<result_chunk> client::state::stored_chunks(const std::vector<std::string>& ids) {

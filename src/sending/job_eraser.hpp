@@ -29,7 +29,8 @@ class job_eraser {
   explicit job_eraser(client& of, meant_jobs meant = {}, shared_progress progress = nullptr)
       : client_(of), can_(of.get_abilities()), meant_(std::move(meant)), progress_(std::move(progress)) {}
 
-  /// As `client::erase`.
+  /// Erases the results, lines in records, dead records, steps and progress of those jobs that have finished. Answers
+  /// in the order of `job_ids`. Without `is_database` it looks for dead records only in `queues`.
   [[nodiscard]] std::vector<erase_outcome> erase(const std::vector<std::string>& job_ids,
                                                  const std::vector<std::string>& queues);
   /// Erases all but the results of jobs whose dead records are gone.

@@ -191,7 +191,7 @@ def erase_for_app(client: Client, tasks: Mapping[str, Any], ids: object, **given
         raise TypeError("cannot erase jobs: give either their ids, or some of task, state, queue and contains")
     action = logged()
     if ids is None:
-        chosen = choose(client, meant)
+        chosen = action.find(lambda: choose(client, meant))
         count = action.checked("erased", erase(client, chosen, action).jobs)
         if chosen.undecided:
             why = undecided_text(chosen.undecided, "use the app that has their tasks")

@@ -116,4 +116,4 @@ class LongAction:
 
 def logged() -> LongAction:
     """Return an action for a program's call. Its progress is logged."""
-    return LongAction(lambda line: line and logging.getLogger("leveret.actions").info(line))
+    return LongAction(lambda line: logging.getLogger("leveret.actions").info(line) if line else None)

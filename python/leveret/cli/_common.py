@@ -299,8 +299,8 @@ def connected(url: str) -> Generator[Client]:
 def existing_broker(url: str | None, grace: float = 1.0) -> Client:
     """Open a broker until the command ends. Closing may take `grace` seconds. A missing SQLite file is refused."""
     broker = client(url, must_exist=True)
-    # After an error or Ctrl-C, the broker may never answer.
-    click.get_current_context().call_on_close(lambda: broker.close(0 if sys.exception() else grace))
+    # After an error or Ctrl-C, the broker may never answer. But a pass through RabbitMQ's dead jobs ends its round.
+    click.get_current_context().call_on_close(lambda: broker.close(0.7 if sys.exception() else grace))
     return broker
 
 

@@ -459,6 +459,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
     dead_losses_.flush();
     cancellations_.copy();
     consumers_.drain();
+    operations_.drain();
     leaders_.stop_all();
     reactor_.at(until, [this] { drained(); });
   }

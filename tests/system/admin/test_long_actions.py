@@ -10,6 +10,7 @@ from contextlib import closing
 
 import leveret
 import leveret.dashboard
+import pika
 import pytest
 from leveret._admin import waiting_jobs
 from leveret._admin.search import Filter
@@ -126,7 +127,6 @@ def test_a_command_stops_at_ctrl_c_counts_what_it_did_and_can_be_repeated(site, 
 @on("sqlite", nightly("postgresql"), "rabbitmq", nightly("rabbitmq+sqlite"))
 def test_a_purge_stops_between_two_steps(site, capsys, monkeypatch):
     jobs = 3000
-    site.ingest.options(max_crashes=1).send_many((n,) for n in range(jobs))  # each in a message of its own
     change = LongAction.change
 
     def stop_soon(action):
@@ -138,9 +138,13 @@ def test_a_purge_stops_between_two_steps(site, capsys, monkeypatch):
         threading.Thread(target=stop_soon, args=(action,), daemon=True).start()
         return change(action, *args)
 
-    with monkeypatch.context() as patch:
-        patch.setattr(LongAction, "change", watched)
-        code, first, _ = run(site, capsys, "purge")
+    for _ in range(5):  # on a busy machine the stop may come after the last step
+        site.ingest.options(max_crashes=1).send_many((n,) for n in range(jobs))  # each in a message of its own
+        with monkeypatch.context() as patch:
+            patch.setattr(LongAction, "change", watched)
+            code, first, _ = run(site, capsys, "purge")
+        if first["jobs"][site.queue] < jobs:
+            break
     assert (code, first["interrupted"]) == (1, True)
     assert 0 < first["jobs"][site.queue] < jobs
     until(lambda: site.client.stats(site.queue)[0]["ready"] == jobs - first["jobs"][site.queue], "the rest is counted")
@@ -227,3 +231,23 @@ def test_a_stopped_cancellation_counts_the_children_of_its_parents(site, monkeyp
     Stopped(monkeypatch)
     done = waiting_jobs.cancel_matching(site.client, Filter([site.queue]), LATER, long_action.logged())
     assert (done.waiting, len(site.args("parked")), len(site.args("scheduled"))) == (8, 3, 9)
+
+
+@on(nightly("rabbitmq"))
+def test_a_search_that_is_closed_ends_its_round_and_leaves_no_record_twice(site, node):
+    dead, records = f"{site.queue}.dead", 4 * JOBS
+    site.client.declare(site.queue)
+    with pika.BlockingConnection(pika.URLParameters(node.url)) as connection, ThreadPoolExecutor() as pool:
+        channel = connection.channel()
+        for number in range(records):
+            channel.basic_publish("", dead, json.dumps({"number": number}))
+
+        def count():
+            return channel.queue_declare(dead, passive=True).method.message_count
+
+        until(lambda: count() == records, "all are stored")
+        search = pool.submit(site.client.dead, site.queue, "", records)
+        until(lambda: count() < records, "the pass has begun")
+        site.client.close(PATIENCE)
+        assert isinstance(search.exception(), leveret.Closed)
+        until(lambda: count() == records, "each is there once")

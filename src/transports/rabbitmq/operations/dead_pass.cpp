@@ -107,6 +107,8 @@ class dead_pass final : public channel_events, public std::enable_shared_from_th
   // consumer is cancelled, and none that the pass has published comes back to it.
   void take(operation& op) {
     if (ahead_ == 0) return finish(op);
+    // A pass that is cut off within a round leaves records twice.
+    if (renewing_ && op.is_draining()) return op.fail({errc::closed, "cannot read \"" + dead_ + "\": closed"});
     op.progressed();
     ++round_;
     taking_ = true;

@@ -132,6 +132,8 @@ void operations::begin(const std::shared_ptr<operation>& op) {
   if (!op->ended_) op->begin_(*op);
 }
 
+bool operation::is_draining() const noexcept { return owner_->draining_; }
+
 void operations::close() {
   closed_ = true;
   const auto running = running_;

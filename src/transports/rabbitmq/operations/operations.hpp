@@ -67,6 +67,8 @@ class operation final : public std::enable_shared_from_this<operation> {
   /// Ends the operation successfully, after the owner has passed on the result.
   void finish();
   [[nodiscard]] bool ended() const noexcept { return ended_; }
+  /// Whether the transport waits for its operations, to close.
+  [[nodiscard]] bool is_draining() const noexcept;
 
  private:
   friend class operations;
@@ -95,6 +97,7 @@ class operations {
   /// call `finish`, `refuse` or `fail` of the operation. `on_fail` is called at most once.
   void run(std::string what, std::function<void(operation&)> begin, std::function<void(failure)> on_fail);
   [[nodiscard]] bool idle() const noexcept { return running_.empty(); }
+  void drain() noexcept { draining_ = true; }
   void close();
 
  private:
@@ -105,6 +108,7 @@ class operations {
   reactor& reactor_;
   link& link_;
   std::set<std::shared_ptr<operation>> running_;
+  bool draining_ = false;
   bool closed_ = false;
 };
 
