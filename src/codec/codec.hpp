@@ -159,6 +159,11 @@ class json_writer {
   void end_array();
   void begin_object();
   [[nodiscard]] bool key(std::string_view utf8);
+  /// Writes a key that is known to be UTF-8. Its value follows, as in `out.member("time").integer(now)`.
+  [[nodiscard]] json_writer& member(std::string_view name) {
+    (void)key(name);
+    return *this;
+  }
   void end_object();
   /// Whether a value was written correctly, and all brackets are closed.
   [[nodiscard]] bool complete() const noexcept;

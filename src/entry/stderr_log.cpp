@@ -125,16 +125,12 @@ void stderr_log::log(leveret_log_level level, std::string_view event, std::strin
   std::string line;
   if (json_) {
     json_writer out;
-    const auto put = [&out](const char* key, std::string_view value) {
-      (void)out.key(key);
-      out.string_lossy(value);
-    };
     out.begin_object();
-    put("ts", stamp);
-    put("level", kNames[level]);
-    put("event", event);
-    if (!job.empty()) put("job", job);
-    put("text", text);
+    out.member("ts").string_lossy(stamp);
+    out.member("level").string_lossy(kNames[level]);
+    out.member("event").string_lossy(event);
+    if (!job.empty()) out.member("job").string_lossy(job);
+    out.member("text").string_lossy(text);
     out.end_object();
     line = escaped_json(out.text());
   } else {

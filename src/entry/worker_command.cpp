@@ -106,22 +106,15 @@ void print_summary(const worker_summary& s, bool json) {
   if (json) {
     json_writer out;
     out.begin_object();
-    const auto number = [&out](const char* key, std::uint64_t value) {
-      (void)out.key(key);
-      out.uinteger(value);
-    };
-    number("succeeded", s.counts.succeeded);
-    number("retried", s.counts.retried);
-    number("dead", s.counts.dead);
-    number("expired", s.counts.expired);
-    number("cancelled", s.counts.cancelled);
-    number("returned", s.counts.returned);
-    (void)out.key("seconds");
-    (void)out.real(s.seconds);
-    (void)out.key("jobs_per_s");
-    (void)out.real(rate);
-    (void)out.key("grace_exceeded");
-    out.boolean(s.grace_exceeded);
+    out.member("succeeded").uinteger(s.counts.succeeded);
+    out.member("retried").uinteger(s.counts.retried);
+    out.member("dead").uinteger(s.counts.dead);
+    out.member("expired").uinteger(s.counts.expired);
+    out.member("cancelled").uinteger(s.counts.cancelled);
+    out.member("returned").uinteger(s.counts.returned);
+    (void)out.member("seconds").real(s.seconds);
+    (void)out.member("jobs_per_s").real(rate);
+    out.member("grace_exceeded").boolean(s.grace_exceeded);
     out.end_object();
     std::printf("%s\n", out.text().c_str());
   } else {

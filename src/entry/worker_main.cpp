@@ -29,10 +29,8 @@ void describe(const registry& tasks) {
   out.begin_array();
   for (const auto& task : tasks.tasks()) {
     out.begin_object();
-    (void)out.key("task");
-    out.string_lossy(task->name);
-    (void)out.key("queue");
-    out.string_lossy(task->queue.empty() ? kNativeQueue : task->queue);
+    out.member("task").string_lossy(task->name);
+    out.member("queue").string_lossy(task->queue.empty() ? kNativeQueue : task->queue);
     (void)out.key("max_retries");
     if (task->max_retries < 0) {
       out.null();

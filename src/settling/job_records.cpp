@@ -39,10 +39,8 @@ std::map<std::string, related_lines> by_first_message(const message& m, line_ret
 json_writer begin_head(unix_ms now, std::string_view queue) {
   json_writer head;
   head.begin_object();
-  (void)head.key("time");
-  head.integer(now);
-  (void)head.key("queue");
-  head.string_lossy(queue);
+  head.member("time").integer(now);
+  head.member("queue").string_lossy(queue);
   return head;
 }
 
@@ -85,10 +83,8 @@ void write_starts(json_writer& head, const std::vector<result_chunk::start>& sta
 void record_move(settlement& s, const message& to, bool with_lines, unix_ms now, line_returner& returner) {
   for (const auto& [first_message, lines] : by_first_message(to, returner)) {
     json_writer head = begin_head(now, to.queue);
-    (void)head.key("message");
-    head.string_lossy(to.id);
-    (void)head.key("due");
-    head.integer(to.due);
+    head.member("message").string_lossy(to.id);
+    head.member("due").integer(to.due);
     const std::string_view text = with_lines ? std::string_view(lines.text) : std::string_view();
     s.records.push_back(record_chunk(first_message, lines.first, lines.last, record_of(head, text)));
   }
@@ -111,8 +107,7 @@ void record_ends(settlement& s, const work& w, std::set<std::string>& recorded, 
       lines = is_whole ? m.data.view() : std::string_view(others[chunk.id].text);
     }
     json_writer head = begin_head(now, m.queue);
-    (void)head.key("worker");
-    head.string_lossy(worker);
+    head.member("worker").string_lossy(worker);
     (void)head.key("ended");
     if (chunk.starts.size() > kFewStarts && chunk.last_line - chunk.first_line < w.lines()) {
       write_starts(head, joined_starts(chunk));
@@ -143,8 +138,7 @@ void record_left(transport& broker, const message& m, unix_ms time, line_returne
   std::vector<result_chunk> records;
   for (const auto& [first_message, lines] : by_first_message(m, returner)) {
     json_writer head = begin_head(time, m.queue);
-    (void)head.key("left");
-    head.boolean(true);
+    head.member("left").boolean(true);
     records.push_back(record_chunk(first_message, lines.first, lines.last, record_of(head, {})));
   }
   broker.results()->keep_results(std::move(records), [](const maybe_failure&) {});  // reports expire by themselves
@@ -155,8 +149,7 @@ void record_interruption(settlement& s, const failed_line& cancelled, std::strin
   std::uint32_t line = 0;
   if (cancelled.error.empty() || !split_job_id(cancelled.id, first_message, line)) return;
   json_writer head = begin_head(now, queue);
-  (void)head.key("interrupted");
-  head.string_lossy(cancelled.error);
+  head.member("interrupted").string_lossy(cancelled.error);
   s.records.push_back(record_chunk(first_message, line, line, record_of(head, {})));
 }
 

@@ -48,12 +48,9 @@ std::optional<message> notice_of_cancelled(const message& waiting, const cancell
 result_chunk record_of_cancelled(const cancellation& job, std::string_view queue, std::string_view line, unix_ms now) {
   json_writer head;
   head.begin_object();
-  (void)head.key("time");
-  head.integer(now);
-  (void)head.key("queue");
-  head.string_lossy(queue);
-  (void)head.key("ended");
-  head.raw_trusted("[[" + std::to_string(job.line) + ",1,0]]");
+  head.member("time").integer(now);
+  head.member("queue").string_lossy(queue);
+  head.member("ended").raw_trusted("[[" + std::to_string(job.line) + ",1,0]]");
   head.end_object();
   std::string data = head.text() + '\n';
   append_shortened(data, line);

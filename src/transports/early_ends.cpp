@@ -48,12 +48,9 @@ result_chunk cancelled_results(const message& m, const std::string& first_messag
 result_chunk record_of_ends(const message& m, const std::string& first_message, const jobs_by_line& jobs, unix_ms now) {
   json_writer head;
   head.begin_object();
-  (void)head.key("time");
-  head.integer(now);
-  (void)head.key("queue");
-  head.string_lossy(m.queue);
-  (void)head.key("ended");
-  head.begin_array();
+  head.member("time").integer(now);
+  head.member("queue").string_lossy(m.queue);
+  head.member("ended").begin_array();
   for_each_run(jobs, [&head](std::uint32_t first, std::uint32_t count) {
     head.raw_trusted("[" + std::to_string(first) + "," + std::to_string(count) + ",0]");
   });

@@ -87,25 +87,17 @@ causes::counted* causes::room_for(const std::string& task, unix_ms now) {
 }
 
 void causes::write(json_writer& out) const {
-  const auto text = [&out](const char* key, const std::string& value) {
-    (void)out.key(key);
-    out.string_lossy(value);
-  };
-  const auto number = [&out](const char* key, std::int64_t value) {
-    (void)out.key(key);
-    out.integer(value);
-  };
   out.begin_array();
   for (const counted& one : all_) {
     out.begin_object();
-    text("task", one.task);
-    text("cause", one.cause);
-    number("count", static_cast<std::int64_t>(one.count));
-    number("first", one.first);
-    number("time", one.time);
-    text("error", one.error);
-    text("job", one.job);
-    text("queue", one.queue);
+    out.member("task").string_lossy(one.task);
+    out.member("cause").string_lossy(one.cause);
+    out.member("count").integer(static_cast<std::int64_t>(one.count));
+    out.member("first").integer(one.first);
+    out.member("time").integer(one.time);
+    out.member("error").string_lossy(one.error);
+    out.member("job").string_lossy(one.job);
+    out.member("queue").string_lossy(one.queue);
     out.end_object();
   }
   out.end_array();

@@ -51,22 +51,10 @@ double seconds_of(std::uint64_t nanoseconds) {
 }
 
 void write_row(json_writer& out, const char* key, const char* sum, const summed_row& row) {
-  (void)out.key(key);
-  out.begin_array();
+  out.member(key).begin_array();
   for (const std::uint64_t count : row.counts) out.uinteger(count);
   out.end_array();
-  (void)out.key(sum);
-  (void)out.real(seconds_of(row.nanoseconds));
-}
-
-void write_text(json_writer& out, const char* key, std::string_view value) {
-  (void)out.key(key);
-  out.string_lossy(value);
-}
-
-void write_number(json_writer& out, const char* key, std::uint64_t value) {
-  (void)out.key(key);
-  out.uinteger(value);
+  (void)out.member(sum).real(seconds_of(row.nanoseconds));
 }
 
 }  // namespace
@@ -141,17 +129,16 @@ std::string measures::json(const pool& handlers, std::size_t running) const {
   json_writer out;
   out.begin_object();
   write(out, handlers.times(), 0, true);
-  write_number(out, "running", running);
+  out.member("running").uinteger(running);
   const std::uint32_t threads = handlers.handler_threads();
   const auto busy = static_cast<std::uint32_t>(std::min<std::size_t>(running, threads));
-  write_number(out, "threads", threads);
-  write_number(out, "busy", handlers.busy_threads().value_or(busy));
-  (void)out.key("child_deaths");
-  out.begin_object();
+  out.member("threads").uinteger(threads);
+  out.member("busy").uinteger(handlers.busy_threads().value_or(busy));
+  out.member("child_deaths").begin_object();
   const child_deaths deaths = handlers.deaths();
-  write_number(out, "crash", deaths.crash);
-  write_number(out, "memory", deaths.memory);
-  write_number(out, "time_limit", deaths.time_limit);
+  out.member("crash").uinteger(deaths.crash);
+  out.member("memory").uinteger(deaths.memory);
+  out.member("time_limit").uinteger(deaths.time_limit);
   out.end_object();
   out.end_object();
   return out.text();
@@ -163,55 +150,46 @@ void measures::write(json_writer& out, const std::vector<const times_table*>& ti
     const auto found = rows.find(key);
     return found == rows.end() ? summed_row() : found->second;
   };
-  (void)out.key("tasks");
-  out.begin_object();
+  out.member("tasks").begin_object();
   for (const measured_task& task : tasks_) {
     const tally& ends = task.ends;
     const bool ended = ends.succeeded + ends.dead + ends.expired + ends.cancelled + ends.retried != 0;
     if (!unused && !ended && rows.count(key_of(task.name)) == 0) continue;
-    (void)out.key(task.name);
-    out.begin_object();
-    write_number(out, "succeeded", task.ends.succeeded);
-    write_number(out, "dead", task.ends.dead);
-    write_number(out, "expired", task.ends.expired);
-    write_number(out, "cancelled", task.ends.cancelled);
-    write_number(out, "retried", task.ends.retried);
+    out.member(task.name).begin_object();
+    out.member("succeeded").uinteger(task.ends.succeeded);
+    out.member("dead").uinteger(task.ends.dead);
+    out.member("expired").uinteger(task.ends.expired);
+    out.member("cancelled").uinteger(task.ends.cancelled);
+    out.member("retried").uinteger(task.ends.retried);
     write_row(out, "run", "run_seconds", row_of(key_of(task.name)));
     out.end_object();
   }
   out.end_object();
   std::map<std::string_view, summed_row> waits;
   for (const auto& [own, name] : queues_) waits[name].add(row_of(key_of_queue(own)));
-  (void)out.key("queues");
-  out.begin_object();
+  out.member("queues").begin_object();
   for (const auto& [name, row] : waits) {
-    (void)out.key(name);
-    out.begin_object();
+    out.member(name).begin_object();
     write_row(out, "wait", "wait_seconds", row);
     out.end_object();
   }
   out.end_object();
-  (void)out.key("task_queues");
-  out.begin_array();
+  out.member("task_queues").begin_array();
   for (const std::string& queue : task_queues_) out.string_lossy(queue);
   out.end_array();
-  (void)out.key("failures");
-  out.begin_array();
+  out.member("failures").begin_array();
   for (const noted_failure& failed : failures_) {
     out.begin_object();
-    write_text(out, "job", failed.job);
-    write_text(out, "task", failed.task);
-    write_text(out, "queue", failed.queue);
-    (void)out.key("time");
-    out.integer(failed.time);
-    write_text(out, "error", failed.error);
-    (void)out.key("last");
-    out.boolean(failed.last);
+    out.member("job").string_lossy(failed.job);
+    out.member("task").string_lossy(failed.task);
+    out.member("queue").string_lossy(failed.queue);
+    out.member("time").integer(failed.time);
+    out.member("error").string_lossy(failed.error);
+    out.member("last").boolean(failed.last);
     out.end_object();
   }
   out.end_array();
-  (void)out.key("causes");
-  causes_.write(out);
+  causes_.write(out.member("causes"));
   write_samples(out, times, since);
 }
 
@@ -251,17 +229,14 @@ void measures::write_samples(json_writer& out, const std::vector<const times_tab
   }
   std::sort(found.begin(), found.end(), [](const sample& a, const sample& b) { return a.ended > b.ended; });
   found.resize(std::min(found.size(), kSamples));
-  (void)out.key("samples");
-  out.begin_array();
+  out.member("samples").begin_array();
   for (const sample& one : found) {
     out.begin_object();
-    write_text(out, "job", one.job);
-    write_text(out, "task", one.task);
-    write_text(out, "queue", one.queue);
-    (void)out.key("started");
-    out.integer(one.started);
-    (void)out.key("seconds");
-    (void)out.real(seconds_of(one.nanoseconds));
+    out.member("job").string_lossy(one.job);
+    out.member("task").string_lossy(one.task);
+    out.member("queue").string_lossy(one.queue);
+    out.member("started").integer(one.started);
+    (void)out.member("seconds").real(seconds_of(one.nanoseconds));
     out.end_object();
   }
   out.end_array();

@@ -23,72 +23,57 @@ std::string host_name() {
 
 std::string worker_report(const worker_facts& facts) {
   json_writer out;
-  const auto text = [&out](const char* key, const std::string& value) {
-    (void)out.key(key);
-    out.string_lossy(value);
-  };
-  const auto number = [&out](const char* key, std::uint64_t value) {
-    (void)out.key(key);
-    out.uinteger(value);
-  };
   const auto flag = [&out](const char* key, bool is_set) {
     if (is_set && out.key(key)) out.raw_trusted("true");
   };
   out.begin_object();
-  text("name", facts.name);
-  text("host", host_name());
-  number("pid", static_cast<std::uint64_t>(getpid()));
-  text("version", LEVERET_VERSION);
+  out.member("name").string_lossy(facts.name);
+  out.member("host").string_lossy(host_name());
+  out.member("pid").uinteger(static_cast<std::uint64_t>(getpid()));
+  out.member("version").string_lossy(LEVERET_VERSION);
   flag("gates", true);   // older workers apply no limits, and do not count the ends of children
   flag("stacks", true);  // older workers do not answer requests for stacks
   flag("begins", facts.marks_begins);
   flag(kHasStore, facts.has_store);
   flag(kHasFreeThread, facts.has_free_thread);
-  text("state", facts.stopped ? "stopped" : facts.stopping ? "stopping" : "running");
-  (void)out.key("queues");
-  out.begin_array();
+  out.member("state").string_lossy(facts.stopped ? "stopped" : facts.stopping ? "stopping" : "running");
+  out.member("queues").begin_array();
   for (const std::string& queue : facts.queues) out.string_lossy(queue);
   for (const std::string& queue : facts.former_queues) out.string_lossy(queue);
   out.end_array();
   if (!facts.former_queues.empty()) {
-    (void)out.key("former_queues");
-    out.begin_array();
+    out.member("former_queues").begin_array();
     for (const std::string& queue : facts.former_queues) out.string_lossy(queue);
     out.end_array();
   }
-  text("tasks", facts.tasks);
-  number("threads", facts.threads);
-  (void)out.key("started");
-  out.integer(facts.started);
-  number("succeeded", facts.counts.succeeded);
-  number("retried", facts.counts.retried);
-  number("dead", facts.counts.dead);
-  number("cancelled", facts.counts.cancelled);
-  (void)out.key("running");
-  out.begin_array();
+  out.member("tasks").string_lossy(facts.tasks);
+  out.member("threads").uinteger(facts.threads);
+  out.member("started").integer(facts.started);
+  out.member("succeeded").uinteger(facts.counts.succeeded);
+  out.member("retried").uinteger(facts.counts.retried);
+  out.member("dead").uinteger(facts.counts.dead);
+  out.member("cancelled").uinteger(facts.counts.cancelled);
+  out.member("running").begin_array();
   for (const running_job& job : facts.running) {
     out.begin_object();
-    text("id", job.id);
-    text("task", job.task);
-    (void)out.key("since");
-    out.integer(job.since);
+    out.member("id").string_lossy(job.id);
+    out.member("task").string_lossy(job.task);
+    out.member("since").integer(job.since);
     out.end_object();
   }
   out.end_array();
-  (void)out.key("held");
-  out.begin_array();
+  out.member("held").begin_array();
   for (const held_jobs& each : facts.held) {
     out.begin_object();
-    text("queue", each.queue);
-    number("waiting", each.waiting);
-    number("cancelled", each.cancelled);
-    number("running", each.running);
+    out.member("queue").string_lossy(each.queue);
+    out.member("waiting").uinteger(each.waiting);
+    out.member("cancelled").uinteger(each.cancelled);
+    out.member("running").uinteger(each.running);
     out.end_object();
   }
   out.end_array();
   if (!facts.measures.empty()) {
-    (void)out.key("measures");
-    out.raw_trusted(facts.measures);
+    out.member("measures").raw_trusted(facts.measures);
   }
   out.end_object();
   return out.text();
@@ -117,11 +102,9 @@ std::set<std::string> queues_served_if(std::string_view report, std::string_view
 std::string stack_answer(const std::string& worker, const std::optional<std::string>& stack) {
   json_writer out;
   out.begin_object();
-  (void)out.key("worker");
-  out.string_lossy(worker);
+  out.member("worker").string_lossy(worker);
   if (stack) {
-    (void)out.key("stack");
-    out.string_lossy(*stack);
+    out.member("stack").string_lossy(*stack);
   }
   out.end_object();
   return out.text();

@@ -25,10 +25,8 @@ void record_move_to(const message& to, std::vector<result_chunk>& records, unix_
   lines.erase(to.id);
   json_writer head;
   head.begin_object();
-  (void)head.key("time");
-  head.integer(now);
-  (void)head.key("message");
-  head.string_lossy(to.id);
+  head.member("time").integer(now);
+  head.member("message").string_lossy(to.id);
   head.end_object();
   for (const auto& [id, range] : lines) {
     records.push_back(record_chunk(id, range.first, range.second, std::string(head.text()) + '\n'));

@@ -21,12 +21,9 @@ std::size_t hash_of(const incoming& m) {
 void write_cancellation(json_writer& line, const cancellation& job) {
   line.clear();
   line.begin_object();
-  (void)line.key("task");
-  (void)line.string(job.terminate ? kTerminateTask : kCancelTask);
-  (void)line.key("id");
-  line.string_lossy(job.id);
-  (void)line.key("retry_count");
-  line.integer(0);
+  (void)line.member("task").string(job.terminate ? kTerminateTask : kCancelTask);
+  line.member("id").string_lossy(job.id);
+  line.member("retry_count").integer(0);
   line.end_object();
 }
 
