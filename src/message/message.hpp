@@ -2,6 +2,7 @@
 /// *jobs*, each one line of JSON. A *delivery* is a received message.
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <functional>
 #include <memory>
@@ -40,6 +41,16 @@ struct header {
   std::string name;
   std::string value;
 };
+
+inline void remove_header(std::vector<header>& all, std::string_view name) {
+  all.erase(std::remove_if(all.begin(), all.end(), [name](const header& h) { return h.name == name; }), all.end());
+}
+
+/// Replaces the headers of that name by one at the end.
+inline void set_header(std::vector<header>& all, const char* name, std::string value) {
+  remove_header(all, name);
+  all.push_back({name, std::move(value)});
+}
 
 struct message {
   std::string id;  ///< a UUIDv7 as text, or the id that another producer chose; never empty after it was accepted

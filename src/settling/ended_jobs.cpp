@@ -190,11 +190,7 @@ std::string own_notice_queue(const std::vector<std::string>& queues) {
 
 void set_notice_queue(delivery& d, const std::string& own_queue) {
   std::vector<header>& headers = d.msg.headers;
-  if (d.refused) {
-    headers.erase(
-        std::remove_if(headers.begin(), headers.end(), [](const header& h) { return h.name == kHeaderEnded; }),
-        headers.end());
-  }
+  if (d.refused) remove_header(headers, kHeaderEnded);
   if (own_queue.empty() || d.msg.find_header(kHeaderEnded) != nullptr) return;
   if (is_notice_queue(d.msg.queue)) return;
   headers.push_back({kHeaderEnded, own_queue});

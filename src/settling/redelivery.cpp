@@ -4,15 +4,6 @@
 #include <charconv>
 
 namespace leveret::core {
-namespace {
-
-void set_number(message& m, const char* name, std::uint64_t number) {
-  const auto is_it = [name](const header& h) { return h.name == name; };
-  m.headers.erase(std::remove_if(m.headers.begin(), m.headers.end(), is_it), m.headers.end());
-  m.headers.push_back({name, std::to_string(number)});
-}
-
-}  // namespace
 
 std::int32_t crashes_of(const delivery& d) {
   std::int32_t carried = 0;
@@ -24,7 +15,7 @@ std::int32_t crashes_of(const delivery& d) {
 }
 
 void charge_crashes(message& m, std::int32_t crashes) {
-  set_number(m, kHeaderCrashes, static_cast<std::uint64_t>(crashes));
+  set_header(m.headers, kHeaderCrashes, std::to_string(static_cast<std::uint64_t>(crashes)));
 }
 
 bool forgive_crashes(delivery& d, bool suspects, std::uint64_t entries) {
@@ -33,7 +24,7 @@ bool forgive_crashes(delivery& d, bool suspects, std::uint64_t entries) {
     std::from_chars(text->data(), text->data() + text->size(), before);
   }
   if (entries <= before) return false;
-  set_number(d.msg, kHeaderKept, entries);
+  set_header(d.msg.headers, kHeaderKept, std::to_string(entries));
   charge_crashes(d.msg, suspects ? 0 : kReturnsInPlace);
   d.returns = 0;
   return true;

@@ -507,11 +507,8 @@ planned plan_move(const delivery& d, const std::string& queue, bool singles, uni
   packer lines(kBatchBytes, singles ? 1 : most_jobs(d.msg));
   give_back_lines(plan, d, offsets, nullptr, lines, returner);
   shared_properties shared{queue, 0, false, d.msg.reply, d.msg.priority, own_headers(d.msg)};
-  shared.headers.erase(
-      std::remove_if(shared.headers.begin(), shared.headers.end(),
-                     [](const header& h) { return h.name == kHeaderSuspect || h.name == kHeaderCrashes; }),
-      shared.headers.end());
-  shared.headers.push_back({kHeaderSuspect, singles || offsets.size() == 2 ? kSuspectSingle : kSuspectBatch});
+  remove_header(shared.headers, kHeaderCrashes);
+  set_header(shared.headers, kHeaderSuspect, singles || offsets.size() == 2 ? kSuspectSingle : kSuspectBatch);
   publish_all(plan.what, lines, shared, now, random);
   end_claim(plan, d.msg, offsets.size() - 1);
   return plan;
@@ -522,10 +519,8 @@ planned plan_return_as_new(const delivery& d, unix_ms now, const random_source& 
   plan.what.token = d.token;
   packer lines(kBatchBytes, most_jobs(d.msg));
   give_back_lines(plan, d, lines_of(d.msg), nullptr, lines, returner);
-  shared_properties shared{d.msg.queue, 0, false, d.msg.reply, d.msg.priority, {}};
-  for (const header& h : d.msg.headers) {
-    if (h.name != kHeaderCrashes) shared.headers.push_back(h);
-  }
+  shared_properties shared{d.msg.queue, 0, false, d.msg.reply, d.msg.priority, d.msg.headers};
+  remove_header(shared.headers, kHeaderCrashes);
   if (crashes_of(d) > 0) shared.headers.push_back({kHeaderCrashes, std::to_string(crashes_of(d))});
   publish_all(plan.what, lines, shared, now, random);
   end_claim(plan, d.msg, lines_of(d.msg).size() - 1);

@@ -214,9 +214,7 @@ std::string signing_keys::signature(const key& by, const message& m) {
 }
 
 void signing_keys::sign(message& m) const {
-  m.headers.erase(
-      std::remove_if(m.headers.begin(), m.headers.end(), [](const header& h) { return h.name == kHeaderSignature; }),
-      m.headers.end());
+  remove_header(m.headers, kHeaderSignature);
   m.headers.push_back({kHeaderSignature, signature(keys_.front(), m)});
 }
 

@@ -66,11 +66,7 @@ bool has_waited(const message& m) {
 }  // namespace
 
 void mark_as_waited(std::vector<message>& returned, unix_ms now) {
-  const auto is_older = [](const header& h) { return h.name == kHeaderWaited; };
-  for (message& m : returned) {
-    m.headers.erase(std::remove_if(m.headers.begin(), m.headers.end(), is_older), m.headers.end());
-    m.headers.push_back({kHeaderWaited, std::to_string(now)});
-  }
+  for (message& m : returned) set_header(m.headers, kHeaderWaited, std::to_string(now));
 }
 
 batch_collector::batch_collector(tracker_context& context, consumed_queues& queues, const held_deliveries& held)

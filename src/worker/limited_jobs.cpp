@@ -31,8 +31,7 @@ bool is_wanted(const returned_permit& permit) { return permit.most != 0; }
 void give_up_turn(message& m) {
   if (!m.rough_due || m.find_header(kHeaderUnknownSince) == nullptr || !permits_of(m)) return;
   m.queue = origin_of(m);
-  const auto is_permit = [](const header& h) { return h.name == kHeaderPermit; };
-  m.headers.erase(std::remove_if(m.headers.begin(), m.headers.end(), is_permit), m.headers.end());
+  remove_header(m.headers, kHeaderPermit);
 }
 
 /// The message with which the only job of a delivery waits or is retried. Null if there is none.

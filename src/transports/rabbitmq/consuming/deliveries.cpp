@@ -51,10 +51,7 @@ delivery deliveries::add(const channel_ptr& from, incoming&& message) {
   d.msg.headers = std::move(p.headers);
   d.plain_headers = std::move(p.plain_headers);
   if (!p.correlation.empty() && !d.msg.reply.empty()) {
-    std::vector<header>& all = d.msg.headers;
-    const auto is_older = [](const header& h) { return h.name == kHeaderCorrelation; };
-    all.erase(std::remove_if(all.begin(), all.end(), is_older), all.end());
-    all.push_back({kHeaderCorrelation, std::move(p.correlation)});
+    set_header(d.msg.headers, kHeaderCorrelation, std::move(p.correlation));
   }
   if (d.msg.jobs == 0 && d.msg.find_header(kHeaderSignature) == nullptr) {
     if (const std::string line = joined_object(d.msg.data.view()); !line.empty()) d.msg.data = body(line);
