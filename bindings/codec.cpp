@@ -13,6 +13,7 @@
 #include <vector>
 
 #include "bindings.hpp"
+#include "codec/json_fields.hpp"
 #include "codec/scanner.hpp"
 #include "codec/shortened.hpp"
 #include "encode.hpp"
@@ -67,9 +68,7 @@ nb::tuple job_lines(std::string_view data, const std::vector<std::string>& field
     const gil_released released;
     out.reserve(data.size() + 1);
     while (good && unknown.empty() && !data.empty()) {
-      const std::size_t end = data.find('\n');
-      const std::string_view line = data.substr(0, end);
-      data.remove_prefix(end == std::string_view::npos ? data.size() : end + 1);
+      const std::string_view line = core::json::take_line(data);
       const std::size_t start = out.size();
       out.append(line);
       if (lacks_count(line, fields, unknown)) out.insert(out.rfind('}'), R"(,"retry_count":0)");

@@ -8,14 +8,9 @@
 #include <string>
 #include <string_view>
 
-namespace leveret::core {
+#include "base/text.hpp"
 
-/// Returns the text before the first `separator`, and removes both.
-inline std::string_view take_until(std::string_view& text, char separator) {
-  const std::string_view first = text.substr(0, text.find(separator));
-  text.remove_prefix(std::min(first.size() + 1, text.size()));
-  return first;
-}
+namespace leveret::core {
 
 struct decoded_text {
   std::string text;

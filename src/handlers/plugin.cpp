@@ -20,6 +20,7 @@
 #include <vector>
 
 #include "base/system.hpp"
+#include "base/text.hpp"
 #include "handlers/plugin_build.hpp"
 #include "handlers/registration.hpp"
 #include "handlers/symbols.hpp"
@@ -33,10 +34,6 @@ namespace {
 }
 
 std::string system_text(int code) { return std::generic_category().message(code); }
-
-bool ends_with(std::string_view text, std::string_view end) {
-  return text.size() >= end.size() && text.substr(text.size() - end.size()) == end;
-}
 
 /// Describes the file if it is not a shared object for this machine, and is empty otherwise. The dynamic linker would
 /// only say "invalid ELF header".

@@ -6,6 +6,7 @@
 #include <stdexcept>
 #include <tuple>
 
+#include "base/text.hpp"
 #include "codec/record_lines.hpp"
 #include "codec/scanner.hpp"
 #include "message/gates.hpp"
@@ -19,9 +20,7 @@ constexpr std::string_view kUntilEnd = "\t00\t";
 /// NaN unless the value is a number, or a text with one, as which a Decimal is sent.
 double number_of(std::string_view value) {
   if (value.size() > 2 && value.front() == '"') value = value.substr(1, value.size() - 2);
-  double number = 0;
-  const auto read = std::from_chars(value.data(), value.data() + value.size(), number);
-  return read.ec == std::errc() && read.ptr == value.data() + value.size() ? number : std::nan("");
+  return parse_number<double>(value).value_or(std::nan(""));
 }
 
 task_limit read_limit(std::string_view task, std::string_view object) {

@@ -5,16 +5,12 @@
 #include <charconv>
 #include <string_view>
 
+#include "base/text.hpp"
+
 namespace leveret::core {
 namespace {
 
 constexpr std::array<std::string_view, 3> kUntil{"window", "start", "end"};
-
-std::string_view take_word(std::string_view& text) {
-  const std::string_view word = text.substr(0, text.find(' '));
-  text.remove_prefix(std::min(text.size(), word.size() + 1));
-  return word;
-}
 
 }  // namespace
 
@@ -27,15 +23,15 @@ std::string claim_text(const claim& c) {
 std::optional<claim> read_claim(const std::string& text) {
   claim out;
   std::string_view rest = text;
-  const std::string_view until = take_word(rest);
+  const std::string_view until = take_until(rest, ' ');
   std::size_t index = 0;
   while (index < kUntil.size() && kUntil.at(index) != until) ++index;
   if (index == kUntil.size()) return std::nullopt;
   out.until = static_cast<held_until>(index);
-  const std::string_view expires = take_word(rest);
-  const auto parsed = std::from_chars(expires.data(), expires.data() + expires.size(), out.expires);
-  if (parsed.ec != std::errc() || parsed.ptr != expires.data() + expires.size()) return std::nullopt;
-  out.job = take_word(rest);
+  const std::optional<unix_ms> expires = parse_number<unix_ms>(take_until(rest, ' '));
+  if (!expires) return std::nullopt;
+  out.expires = *expires;
+  out.job = take_until(rest, ' ');
   out.key = rest;
   if (out.job.empty() || out.key.empty() || out.key.size() > kMaxClaimKey) return std::nullopt;
   return out;

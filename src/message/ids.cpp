@@ -7,6 +7,8 @@
 #include <charconv>
 #include <optional>
 
+#include "base/text.hpp"
+
 namespace leveret::core {
 
 namespace {
@@ -91,11 +93,10 @@ bool split_job_id(std::string_view job_id, std::string_view& message_id, std::ui
   if (slash == std::string_view::npos || slash == 0) return false;
   const std::string_view digits = job_id.substr(slash + 1);
   if (digits.empty() || digits.front() == '0') return false;  // numbers start at 1, and each has only one spelling
-  std::uint32_t number = 0;
-  const auto [end, error] = std::from_chars(digits.data(), digits.data() + digits.size(), number);
-  if (error != std::errc() || end != digits.data() + digits.size()) return false;
+  const auto number = parse_number<std::uint32_t>(digits);
+  if (!number) return false;
   message_id = job_id.substr(0, slash);
-  line = number;
+  line = *number;
   return true;
 }
 

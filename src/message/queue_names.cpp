@@ -3,6 +3,8 @@
 #include <charconv>
 #include <stdexcept>
 
+#include "base/text.hpp"
+
 namespace leveret::core {
 namespace {
 
@@ -16,10 +18,6 @@ constexpr std::string_view kHigh = ".priority.high";
 constexpr std::string_view kLow = ".priority.low";
 constexpr std::string_view kWithPermit = ".with-permit";
 constexpr std::string_view kLarge = ".over-1mib";
-
-bool ends_with(std::string_view text, std::string_view end) noexcept {
-  return text.size() >= end.size() && text.substr(text.size() - end.size()) == end;
-}
 
 std::string_view without(std::string_view text, std::string_view end) noexcept {
   if (ends_with(text, end)) text.remove_suffix(end.size());
@@ -38,11 +36,9 @@ std::string_view before_number(std::string_view name, std::string_view infix, st
   const std::size_t at = name.rfind(infix);
   if (at == std::string_view::npos || at == 0) return {};
   const std::string_view digits = name.substr(at + infix.size());
-  std::uint32_t number = 0;
-  const std::from_chars_result read = std::from_chars(digits.data(), digits.data() + digits.size(), number);
+  const auto number = parse_number<std::uint32_t>(digits);
   const bool plain = digits.size() == 1 || (!digits.empty() && digits.front() != '0');
-  const bool whole = read.ec == std::errc{} && read.ptr == digits.data() + digits.size();
-  return plain && whole && number < limit ? name.substr(0, at) : std::string_view{};
+  return plain && number && *number < limit ? name.substr(0, at) : std::string_view{};
 }
 
 bool is_name_character(char c) {

@@ -3,15 +3,15 @@
 #include <charconv>
 #include <stdexcept>
 
+#include "base/text.hpp"
+
 namespace leveret::core {
 
 std::uint32_t shards_said(const message& m) noexcept {
   const std::string* const text = m.find_header(kHeaderShards);
   if (text == nullptr) return 1;
-  std::uint32_t shards = 0;
-  const char* const end = text->data() + text->size();
-  const std::from_chars_result read = std::from_chars(text->data(), end, shards);
-  return read.ec == std::errc{} && read.ptr == end && shards >= 1 && shards <= kMaxShards ? shards : 1;
+  const std::uint32_t shards = parse_number<std::uint32_t>(*text).value_or(0);
+  return shards >= 1 && shards <= kMaxShards ? shards : 1;
 }
 
 void check_shards(const std::string& queue, std::uint32_t shards) {

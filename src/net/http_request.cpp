@@ -2,19 +2,10 @@
 
 #include <algorithm>
 
+#include "base/text.hpp"
 #include "base/typed_text.hpp"
 
 namespace leveret::core::net {
-namespace {
-
-/// Removes and returns the text before a separator, or all of it.
-std::string_view take_until(std::string_view& text, char separator) {
-  const std::string_view part = text.substr(0, text.find(separator));
-  text.remove_prefix(std::min(part.size() + 1, text.size()));
-  return part;
-}
-
-}  // namespace
 
 http_request read_http_request(std::string_view bytes) {
   using form = http_request::form;

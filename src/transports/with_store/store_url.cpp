@@ -4,6 +4,7 @@
 #include <string>
 #include <string_view>
 
+#include "base/text.hpp"
 #include "base/typed_text.hpp"
 #include "base/url_text.hpp"
 #include "transports/postgresql/client/url.hpp"
@@ -11,11 +12,6 @@
 #include "transports/with_store/results_store.hpp"
 
 namespace leveret::core {
-namespace {
-
-bool begins(std::string_view text, std::string_view with) { return text.substr(0, with.size()) == with; }
-
-}  // namespace
 
 broker_and_results split_results(const std::string& url) {
   constexpr std::string_view kParameter = "results=";
@@ -23,7 +19,7 @@ broker_and_results split_results(const std::string& url) {
   std::size_t at = url.find("?" + std::string(kParameter));
   if (at == std::string::npos) at = url.find("&" + std::string(kParameter), std::min(url.find('?'), url.size()));
   if (at == std::string::npos) return split;
-  if (!begins(url, "amqp://") && !begins(url, "amqps://")) {
+  if (!begins_with(url, "amqp://") && !begins_with(url, "amqps://")) {
     throw std::invalid_argument("cannot use a results store with the broker " + url.substr(0, url.find(':')) +
                                 "://…: results= is for RabbitMQ, the others keep results themselves; leave it out, or "
                                 "begin the URL with amqp://");
@@ -46,7 +42,7 @@ broker_and_results split_results(const std::string& url) {
 }
 
 std::string display_results_url(const std::string& url) {
-  if (begins(url, "sqlite:///") || postgresql::is_postgresql_url(url)) return display_url(url);
+  if (begins_with(url, "sqlite:///") || postgresql::is_postgresql_url(url)) return display_url(url);
   if (redis::is_redis_url(url)) return redis::parse_url(url).where();
   // The message does not repeat the value, which may contain a password.
   throw std::invalid_argument(

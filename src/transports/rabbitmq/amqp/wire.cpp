@@ -7,6 +7,7 @@
 #include <cstring>
 #include <set>
 
+#include "base/text.hpp"
 #include "base/url_text.hpp"
 #include "codec/foreign.hpp"
 #include "codec/scanner.hpp"
@@ -335,10 +336,7 @@ std::string_view text_header(const properties& p, std::string_view name) {
 }
 
 std::int64_t number_header(const properties& p, std::string_view name) {
-  const std::string_view text = text_header(p, name);
-  std::int64_t value = 0;
-  const auto read = std::from_chars(text.data(), text.data() + text.size(), value);
-  return read.ec == std::errc() && read.ptr == text.data() + text.size() ? value : 0;
+  return parse_number<std::int64_t>(text_header(p, name)).value_or(0);
 }
 
 bool decode_properties(std::string_view payload, properties& out) {

@@ -4,15 +4,10 @@
 #include <cstdio>
 #include <cstring>
 
+#include "base/text.hpp"
 #include "message/queue_names.hpp"
 
 namespace leveret::core::rabbitmq {
-
-namespace {
-
-bool begins_with(std::string_view queue, std::string_view prefix) { return queue.substr(0, prefix.size()) == prefix; }
-
-}  // namespace
 
 std::string running_queue(std::string_view queue, std::uint64_t worker) {
   char id[17];

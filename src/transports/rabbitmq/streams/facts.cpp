@@ -5,6 +5,8 @@
 #include <iterator>
 #include <optional>
 
+#include "base/text.hpp"
+
 namespace leveret::core::rabbitmq {
 namespace {
 
@@ -40,11 +42,10 @@ std::optional<std::string_view> take_until_space(std::string_view& text) {
 }
 
 std::optional<std::string> take_bytes(std::string_view& text, std::string_view size) {
-  std::size_t count = 0;
-  const auto read = std::from_chars(size.data(), size.data() + size.size(), count);
-  if (read.ec != std::errc() || read.ptr != size.data() + size.size() || count > text.size()) return std::nullopt;
-  std::string out(text.substr(0, count));
-  text.remove_prefix(count);
+  const auto count = parse_number<std::size_t>(size);
+  if (!count || *count > text.size()) return std::nullopt;
+  std::string out(text.substr(0, *count));
+  text.remove_prefix(*count);
   return out;
 }
 

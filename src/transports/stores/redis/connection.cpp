@@ -5,6 +5,7 @@
 #include <future>
 #include <leveret/error.hpp>
 
+#include "base/text.hpp"
 #include "transports/stores/redis/explain.hpp"
 
 namespace leveret::core::redis {
@@ -14,12 +15,11 @@ constexpr std::size_t kReadBuffer = 64u << 10;
 constexpr int kReadRounds = 16;  // then timers and posts get a turn
 constexpr std::size_t kCompactAt = 1u << 20;
 
-bool begins(const std::string& text, std::string_view with) { return text.compare(0, with.size(), with) == 0; }
-
 /// By the code with which an error begins. Before Redis 6, a wrong password had none of its own.
 loss loss_of(const std::string& error) {
-  if (begins(error, "WRONGPASS") || begins(error, "NOAUTH") || error == "ERR invalid password") return loss::password;
-  return begins(error, "LOADING") ? loss::outage : loss::permanent;
+  if (begins_with(error, "WRONGPASS") || begins_with(error, "NOAUTH") || error == "ERR invalid password")
+    return loss::password;
+  return begins_with(error, "LOADING") ? loss::outage : loss::permanent;
 }
 
 }  // namespace
@@ -77,8 +77,8 @@ void connection::greet() {
   greeting_.push_back({{"CLIENT", "SETNAME", name_}, [](const std::string&) { return std::string(); }});
   // If the server is still loading its data or wants a password, it answers this command with an error.
   greeting_.push_back({{"PING"}, [](const std::string& error) {
-                         const bool matters =
-                             begins(error, "NOAUTH") || begins(error, "LOADING") || begins(error, "MASTERDOWN");
+                         const bool matters = begins_with(error, "NOAUTH") || begins_with(error, "LOADING") ||
+                                              begins_with(error, "MASTERDOWN");
                          return matters ? explained(error) : std::string();
                        }});
   for (const greeting_step& step : greeting_) {
