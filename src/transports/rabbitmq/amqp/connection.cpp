@@ -13,20 +13,6 @@ constexpr int kReadRounds = 4;  // then timers, posts and the other connection g
 constexpr int kWriteParts = 128;
 constexpr std::uint64_t kLargestBody = 1ull << 30;
 
-// The memory for the decoder's tables, valid until the next frame. Each transport has one I/O thread.
-class decode_pool {
- public:
-  decode_pool() { ::init_amqp_pool(&value_, 4096); }
-  ~decode_pool() { ::empty_amqp_pool(&value_); }
-  amqp_pool_t* fresh() {
-    ::recycle_amqp_pool(&value_);
-    return &value_;
-  }
-
- private:
-  amqp_pool_t value_{};
-};
-
 bool has_content(amqp_method_number_t id) {
   return id == AMQP_BASIC_DELIVER_METHOD || id == AMQP_BASIC_RETURN_METHOD || id == AMQP_BASIC_GET_OK_METHOD;
 }

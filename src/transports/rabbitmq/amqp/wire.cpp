@@ -40,52 +40,6 @@ void write_u64(char* to, std::uint64_t value) {
   write_u32(to + 4, static_cast<std::uint32_t>(value & 0xffffffff));
 }
 
-// Converts a header's value to text. Returns false for a table, an array or no value.
-bool as_text(const amqp_field_value_t& value, std::string& out) {
-  switch (value.kind) {
-    case AMQP_FIELD_KIND_UTF8:
-    case AMQP_FIELD_KIND_BYTES:
-      out = as_view(value.value.bytes);
-      return true;
-    case AMQP_FIELD_KIND_BOOLEAN:
-      out = value.value.boolean != 0 ? "true" : "false";
-      return true;
-    case AMQP_FIELD_KIND_I8:
-      out = std::to_string(value.value.i8);
-      return true;
-    case AMQP_FIELD_KIND_U8:
-      out = std::to_string(value.value.u8);
-      return true;
-    case AMQP_FIELD_KIND_I16:
-      out = std::to_string(value.value.i16);
-      return true;
-    case AMQP_FIELD_KIND_U16:
-      out = std::to_string(value.value.u16);
-      return true;
-    case AMQP_FIELD_KIND_I32:
-      out = std::to_string(value.value.i32);
-      return true;
-    case AMQP_FIELD_KIND_U32:
-      out = std::to_string(value.value.u32);
-      return true;
-    case AMQP_FIELD_KIND_I64:
-      out = std::to_string(value.value.i64);
-      return true;
-    case AMQP_FIELD_KIND_U64:
-    case AMQP_FIELD_KIND_TIMESTAMP:
-      out = std::to_string(value.value.u64);
-      return true;
-    case AMQP_FIELD_KIND_F32:
-      out = std::to_string(value.value.f32);
-      return true;
-    case AMQP_FIELD_KIND_F64:
-      out = std::to_string(value.value.f64);
-      return true;
-    default:
-      return false;
-  }
-}
-
 bool as_integer(const amqp_field_value_t& value, std::int64_t& out) {
   switch (value.kind) {
     case AMQP_FIELD_KIND_I8:
@@ -114,6 +68,34 @@ bool as_integer(const amqp_field_value_t& value, std::int64_t& out) {
       return true;
     default:
       return false;
+  }
+}
+
+// Converts a header's value to text. Returns false for a table, an array or no value.
+bool as_text(const amqp_field_value_t& value, std::string& out) {
+  switch (value.kind) {
+    case AMQP_FIELD_KIND_UTF8:
+    case AMQP_FIELD_KIND_BYTES:
+      out = as_view(value.value.bytes);
+      return true;
+    case AMQP_FIELD_KIND_BOOLEAN:
+      out = value.value.boolean != 0 ? "true" : "false";
+      return true;
+    case AMQP_FIELD_KIND_U64:
+    case AMQP_FIELD_KIND_TIMESTAMP:
+      out = std::to_string(value.value.u64);
+      return true;
+    case AMQP_FIELD_KIND_F32:
+      out = std::to_string(value.value.f32);
+      return true;
+    case AMQP_FIELD_KIND_F64:
+      out = std::to_string(value.value.f64);
+      return true;
+    default:
+      std::int64_t number = 0;
+      if (!as_integer(value, number)) return false;
+      out = std::to_string(number);
+      return true;
   }
 }
 
@@ -340,18 +322,11 @@ std::int64_t number_header(const properties& p, std::string_view name) {
 }
 
 bool decode_properties(std::string_view payload, properties& out) {
-  // The pool owns the decoded tables until the next call on this thread.
-  struct pool {
-    amqp_pool_t value{};
-    pool() { ::init_amqp_pool(&value, 4096); }
-    ~pool() { ::empty_amqp_pool(&value); }
-  };
-  thread_local pool decoded_in;
-  ::recycle_amqp_pool(&decoded_in.value);
+  thread_local decode_pool pool;  // owns the decoded tables until the next call on this thread
   std::string without;
   if (without_deep_headers(payload, without)) payload = without;
   void* decoded = nullptr;
-  if (::amqp_decode_properties(AMQP_BASIC_CLASS, &decoded_in.value, as_bytes(payload), &decoded) < 0) return false;
+  if (::amqp_decode_properties(AMQP_BASIC_CLASS, pool.fresh(), as_bytes(payload), &decoded) < 0) return false;
   const auto& raw = *static_cast<const amqp_basic_properties_t*>(decoded);
   if ((raw._flags & AMQP_BASIC_MESSAGE_ID_FLAG) != 0) out.message_id = as_view(raw.message_id);
   if ((raw._flags & AMQP_BASIC_REPLY_TO_FLAG) != 0) out.reply_to = as_view(raw.reply_to);

@@ -122,4 +122,18 @@ class output {
 [[nodiscard]] std::uint32_t read_u32(const char* at);
 [[nodiscard]] std::uint64_t read_u64(const char* at);
 
+/// The memory for the decoder's tables, valid until the next `fresh`. Each transport has one I/O thread.
+class decode_pool {
+ public:
+  decode_pool() { ::init_amqp_pool(&value_, 4096); }
+  ~decode_pool() { ::empty_amqp_pool(&value_); }
+  amqp_pool_t* fresh() {
+    ::recycle_amqp_pool(&value_);
+    return &value_;
+  }
+
+ private:
+  amqp_pool_t value_{};
+};
+
 }  // namespace leveret::core::rabbitmq
