@@ -41,7 +41,6 @@ class arena {
     }
     free_.emplace(at, bytes);
   }
-  [[nodiscard]] std::size_t pieces() const noexcept { return free_.size(); }
 
  private:
   std::map<std::uint64_t, std::uint64_t> free_;  // begin -> bytes

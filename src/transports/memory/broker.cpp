@@ -50,17 +50,6 @@ void store(broker& b, queue& q, message m, unix_ms now, bool note_id, std::uint6
   }
 }
 
-// Appends a message that is due to its queue.
-void promote(broker& b, queue& q, unix_ms now) {
-  while (!q.delayed.empty() && q.delayed.begin()->first <= now) {
-    stored_ptr s = std::move(q.delayed.begin()->second);
-    q.delayed.erase(q.delayed.begin());
-    forget_parking(b, *s);
-    s->place = ++b.last_place;
-    put_ready(q, std::move(s));
-  }
-}
-
 void forget(broker& b, const stored& s) {
   if (!s.id_noted) return;
   const auto found = b.ids.find(id_key(s.msg));
@@ -180,7 +169,7 @@ failure is_closed(const broker& b, const std::string& what) {
 }
 
 void hand_out(broker& b, queue& q, unix_ms now) {
-  promote(b, q, now);
+  make_due_ready(b, q, now);
   const bool ordered = is_ordered(q.name);
   while (!q.ready.empty() && (!ordered || q.running == 0)) {
     const std::uint64_t bytes = q.ready.begin()->second->msg.data.size();
@@ -349,7 +338,16 @@ void take_away(broker& b, queue& q, std::multimap<unix_ms, stored_ptr>::iterator
   q.delayed.erase(which);
 }
 
-void make_due_ready(broker& b, queue& q, unix_ms now) { promote(b, q, now); }
+// Appends a message that is due to its queue.
+void make_due_ready(broker& b, queue& q, unix_ms now) {
+  while (!q.delayed.empty() && q.delayed.begin()->first <= now) {
+    stored_ptr s = std::move(q.delayed.begin()->second);
+    q.delayed.erase(q.delayed.begin());
+    forget_parking(b, *s);
+    s->place = ++b.last_place;
+    put_ready(q, std::move(s));
+  }
+}
 
 std::vector<const message*> held_of(const broker& b, const queue& q) {
   std::map<std::uint64_t, const message*> by_place;
@@ -365,7 +363,7 @@ std::vector<const message*> held_of(const broker& b, const queue& q) {
 }
 
 queue_stats stats_of(broker& b, queue& q, unix_ms now) {
-  promote(b, q, now);
+  make_due_ready(b, q, now);
   queue_stats s;
   s.queue = q.name;
   s.ready = q.ready.size();

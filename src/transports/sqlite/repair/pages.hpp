@@ -54,7 +54,6 @@ class page_file {
   [[nodiscard]] page_number count() const noexcept { return count_; }
   /// The number of pages behind a damaged place in the log. Their numbers follow `count()`.
   [[nodiscard]] page_number behind() const noexcept { return static_cast<page_number>(behind_.size()); }
-  [[nodiscard]] std::size_t page_size() const noexcept { return page_size_; }
   [[nodiscard]] const log_state& log() const noexcept { return log_; }
 
   /// Page numbers start at 1. Returns null if the page does not exist or the disk cannot read it.
