@@ -463,24 +463,16 @@ bool line_codec::state::read_rare_fields(const tape& nodes, decoded_job& out, re
     out.max_retries = static_cast<std::int32_t>(number);
     out.retries_of_task = has(kRetriesOfTask) && nodes.type(values[kRetriesOfTask]) == 't';
   }
-  if (has(kDeadlineMs)) {
-    if (!read_integer(nodes, values[kDeadlineMs], 1, kMaxDeadlineMs, number)) {
-      return bad(kDeadlineMs, "an integer from 1 to 9007199254740991 (milliseconds)", why);
+  const auto read_ms = [&](field f, std::optional<std::int64_t>& into) {
+    if (!read_integer(nodes, values[f], 1, kMaxDeadlineMs, number)) {
+      return bad(f, "an integer from 1 to 9007199254740991 (milliseconds)", why);
     }
-    out.deadline_ms = number;
-  }
-  if (has(kHardLimitMs)) {
-    if (!read_integer(nodes, values[kHardLimitMs], 1, kMaxDeadlineMs, number)) {
-      return bad(kHardLimitMs, "an integer from 1 to 9007199254740991 (milliseconds)", why);
-    }
-    out.hard_limit_ms = number;
-  }
-  if (has(kSoftLimitMs)) {
-    if (!read_integer(nodes, values[kSoftLimitMs], 1, kMaxDeadlineMs, number)) {
-      return bad(kSoftLimitMs, "an integer from 1 to 9007199254740991 (milliseconds)", why);
-    }
-    out.soft_limit_ms = number;
-  }
+    into = number;
+    return true;
+  };
+  if (has(kDeadlineMs) && !read_ms(kDeadlineMs, out.deadline_ms)) return false;
+  if (has(kHardLimitMs) && !read_ms(kHardLimitMs, out.hard_limit_ms)) return false;
+  if (has(kSoftLimitMs) && !read_ms(kSoftLimitMs, out.soft_limit_ms)) return false;
   if (has(kExpiresAt)) {
     if (!read_integer(nodes, values[kExpiresAt], 0, kMaxDeadlineMs, number)) {
       return bad(kExpiresAt, "an integer from 0 to 9007199254740991 (milliseconds since 1970)", why);

@@ -86,14 +86,6 @@ void end_claim(planned& plan, const message& m, std::size_t lines, const job_con
   for (dead_job& dead : plan.what.dead) add_claim_to_record(dead.record, claim_text(*held));
 }
 
-std::vector<header> own_headers(const message& m) {
-  std::vector<header> kept;
-  for (const header& h : m.headers) {
-    if (h.name != kHeaderUnknownSince) kept.push_back(h);
-  }
-  return kept;
-}
-
 /// The sender waits for this job too.
 void add_dead_result(planned& plan, const message& m, std::string_view id, std::string_view reason,
                      std::string_view error) {
@@ -506,7 +498,8 @@ planned plan_move(const delivery& d, const std::string& queue, bool singles, uni
   const std::vector<std::uint32_t> offsets = lines_of(d.msg);
   packer lines(kBatchBytes, singles ? 1 : most_jobs(d.msg));
   give_back_lines(plan, d, offsets, nullptr, lines, returner);
-  shared_properties shared{queue, 0, false, d.msg.reply, d.msg.priority, own_headers(d.msg)};
+  shared_properties shared{queue, 0, false, d.msg.reply, d.msg.priority, d.msg.headers};
+  remove_header(shared.headers, kHeaderUnknownSince);
   remove_header(shared.headers, kHeaderCrashes);
   set_header(shared.headers, kHeaderSuspect, singles || offsets.size() == 2 ? kSuspectSingle : kSuspectBatch);
   publish_all(plan.what, lines, shared, now, random);

@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <utility>
 
+#include "base/text.hpp"
+
 namespace leveret::core::rabbitmq {
 namespace {
 
@@ -65,11 +67,8 @@ void declare_stream(operation& op, const std::string& stream, int tries_left, co
 }  // namespace
 
 bool is_amazon_mq(std::string_view host) {
-  const auto ends = [host](std::string_view end) {
-    return host.size() >= end.size() && host.substr(host.size() - end.size()) == end;
-  };
   return host.find(".mq.") != std::string_view::npos &&
-         (ends(".amazonaws.com") || ends(".amazonaws.com.cn") || ends(".on.aws"));
+         (ends_with(host, ".amazonaws.com") || ends_with(host, ".amazonaws.com.cn") || ends_with(host, ".on.aws"));
 }
 
 control::control(reactor& r, link& l, link& publishing, loop& to, operations& ops, const transport_limits& lim,
