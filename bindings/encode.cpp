@@ -5,7 +5,6 @@
 #include <array>
 #include <charconv>
 #include <cmath>
-#include <cstdint>
 #include <leveret/base64.hpp>
 #include <string_view>
 #include <unordered_map>

@@ -12,8 +12,6 @@
 #include <nanobind/stl/tuple.h>
 #include <pthread.h>
 
-#include <algorithm>
-#include <array>
 #include <atomic>
 #include <chrono>
 #include <memory>
@@ -21,9 +19,7 @@
 #include <stdexcept>
 #include <string>
 #include <string_view>
-#include <tuple>
 #include <utility>
-#include <vector>
 
 #include "arguments.hpp"
 #include "codec/codec.hpp"

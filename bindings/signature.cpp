@@ -6,9 +6,7 @@
 #include <nanobind/stl/string_view.h>
 
 #include <algorithm>
-#include <charconv>
 #include <stdexcept>
-#include <string_view>
 #include <utility>
 
 #include "base/wall_clock.hpp"

@@ -1,6 +1,5 @@
 #include "base/thread_loop.hpp"
 
-#include <chrono>
 #include <utility>
 
 #include "base/signals_blocked.hpp"

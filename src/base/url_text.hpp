@@ -1,7 +1,6 @@
 /// Reads the parts that the URLs of brokers and stores have in common.
 #pragma once
 
-#include <algorithm>
 #include <charconv>
 #include <cstdint>
 #include <stdexcept>

@@ -2,7 +2,6 @@
 /// parsed once, and the rest of each line is read as fast as a line without headers.
 #pragma once
 
-#include <cstddef>
 #include <string>
 #include <string_view>
 

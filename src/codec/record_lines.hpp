@@ -1,7 +1,6 @@
 /// Reads the records of jobs (contracts/README.md, Records of jobs), and finds jobs among lines.
 #pragma once
 
-#include <cstdint>
 #include <functional>
 #include <string>
 #include <string_view>

@@ -5,7 +5,6 @@
 #include <algorithm>
 #include <array>
 #include <charconv>
-#include <cstring>
 #include <leveret/base64.hpp>
 #include <utility>
 #ifdef __SSE2__

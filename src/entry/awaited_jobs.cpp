@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <leveret/error.hpp>
 #include <stdexcept>
-#include <thread>
 #include <utility>
 
 #include "codec/result_lines.hpp"

@@ -2,12 +2,9 @@
 /// exception leaves these functions. The caller gets a number of leveret::errc, and can ask for the text.
 #include <leveret/library.h>
 
-#include <exception>
-#include <leveret/error.hpp>
 #include <leveret/version.hpp>
 #include <memory>
 #include <new>
-#include <stdexcept>
 #include <string>
 #include <utility>
 #include <vector>

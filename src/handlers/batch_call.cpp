@@ -1,6 +1,5 @@
 #include "handlers/batch_call.hpp"
 
-#include <algorithm>
 #include <utility>
 
 #include "codec/id_since.hpp"

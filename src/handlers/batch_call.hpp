@@ -2,7 +2,6 @@
 /// which it writes its outcome. Each then ends as the job of any task does (running_attempt.hpp).
 #pragma once
 
-#include <cstddef>
 #include <memory>
 #include <optional>
 #include <string>

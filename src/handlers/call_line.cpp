@@ -1,7 +1,6 @@
 #include "handlers/call_line.hpp"
 
 #include <algorithm>
-#include <cstring>
 
 namespace leveret::core {
 namespace {

@@ -1,7 +1,6 @@
 #include "handlers/task_limit.hpp"
 
 #include <algorithm>
-#include <charconv>
 #include <cmath>
 #include <stdexcept>
 #include <tuple>

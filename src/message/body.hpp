@@ -7,7 +7,6 @@
 #include <cstring>
 #include <new>
 #include <optional>
-#include <string>
 #include <string_view>
 #include <utility>
 

@@ -1,8 +1,6 @@
 #include "message/claim.hpp"
 
-#include <algorithm>
 #include <array>
-#include <charconv>
 #include <string_view>
 
 #include "base/text.hpp"

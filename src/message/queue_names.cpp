@@ -1,6 +1,5 @@
 #include "message/queue_names.hpp"
 
-#include <charconv>
 #include <stdexcept>
 
 #include "base/text.hpp"

@@ -1,6 +1,5 @@
 #include "message/shards.hpp"
 
-#include <charconv>
 #include <stdexcept>
 
 #include "base/text.hpp"

@@ -1,7 +1,5 @@
 #include "net/http_request.hpp"
 
-#include <algorithm>
-
 #include "base/text.hpp"
 #include "base/typed_text.hpp"
 

@@ -1,7 +1,6 @@
 /// Tracks which parts of a range of numbers are free: first fit, and neighbours are joined. Has no memory of its own.
 #pragma once
 
-#include <cstddef>
 #include <cstdint>
 #include <iterator>
 #include <map>

@@ -1,7 +1,6 @@
 /// A child process of a process pool. It runs handlers for the worker process that started it.
 #pragma once
 
-#include <array>
 #include <atomic>
 #include <condition_variable>
 #include <cstdint>

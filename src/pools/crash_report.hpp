@@ -1,7 +1,6 @@
 /// Reads what a child's crash handler has recorded, in the worker process.
 #pragma once
 
-#include <string>
 #include <vector>
 
 #include "pools/child_processes.hpp"

@@ -5,7 +5,6 @@
 #include <csignal>
 #include <iterator>
 #include <sstream>
-#include <utility>
 
 #include "base/system.hpp"
 #include "codec/id_since.hpp"

@@ -40,7 +40,6 @@
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
-#include <string>
 #include <string_view>
 
 #include "handlers/attempt_times.hpp"

@@ -7,7 +7,6 @@
 #include <string_view>
 #include <vector>
 
-#include "codec/codec.hpp"
 #include "codec/notices.hpp"
 #include "handlers/attempt.hpp"
 #include "message/ids.hpp"

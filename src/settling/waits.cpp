@@ -7,7 +7,6 @@
 #include <utility>
 
 #include "codec/caught.hpp"
-#include "codec/id_since.hpp"
 
 namespace leveret::core {
 namespace {

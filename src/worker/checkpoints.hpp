@@ -7,8 +7,6 @@
 /// A message that ends within `result_flush` gets none.
 #pragma once
 
-#include <functional>
-#include <memory>
 #include <utility>
 
 #include "worker/settler.hpp"

@@ -5,7 +5,6 @@
 
 #include "codec/caught.hpp"
 #include "codec/foreign.hpp"
-#include "message/packer.hpp"
 #include "message/queue_names.hpp"
 #include "settling/waits.hpp"
 

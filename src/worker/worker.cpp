@@ -6,17 +6,14 @@
 #include <future>
 #include <mutex>
 #include <set>
-#include <stdexcept>
 #include <utility>
 #include <vector>
 
 #include "base/system.hpp"
 #include "base/thread_loop.hpp"
 #include "base/wall_clock.hpp"
-#include "codec/notices.hpp"
 #include "handlers/cancelled_jobs.hpp"
 #include "message/ids.hpp"
-#include "message/queue_names.hpp"
 #include "pools/threads.hpp"
 #include "settling/ended_jobs.hpp"
 #include "transports/default_url.hpp"

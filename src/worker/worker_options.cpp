@@ -11,7 +11,6 @@
 #include "codec/notices.hpp"
 #include "codec/record_lines.hpp"
 #include "codec/scanner.hpp"
-#include "message/ordered.hpp"
 #include "message/queue_names.hpp"
 #include "worker/worker.hpp"
 

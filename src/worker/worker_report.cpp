@@ -2,7 +2,6 @@
 
 #include <unistd.h>
 
-#include <charconv>
 #include <leveret/version.hpp>
 #include <utility>
 

@@ -9,7 +9,6 @@
 #include <string_view>
 #include <vector>
 
-#include "base/loop.hpp"
 #include "codec/codec.hpp"
 #include "settling/settling.hpp"
 

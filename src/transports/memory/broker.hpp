@@ -31,7 +31,6 @@
 #include <utility>
 #include <vector>
 
-#include "message/claim.hpp"
 #include "transports/fact_map.hpp"
 #include "transports/memory/claims.hpp"
 #include "transports/memory/gates.hpp"

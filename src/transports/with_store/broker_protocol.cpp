@@ -8,7 +8,6 @@
 #include "codec/child_ends.hpp"
 #include "message/crashes.hpp"
 #include "message/ids.hpp"
-#include "message/queue_names.hpp"
 #include "transports/markers.hpp"
 
 namespace leveret::core {

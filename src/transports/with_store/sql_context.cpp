@@ -5,8 +5,6 @@
 #include <memory>
 #include <utility>
 
-#include "message/queue_names.hpp"
-
 namespace leveret::core {
 
 std::vector<result_chunk> to_push(const std::vector<result_chunk>& results) {

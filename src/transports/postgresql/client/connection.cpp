@@ -8,7 +8,6 @@
 #include <algorithm>
 #include <future>
 #include <mutex>
-#include <optional>
 #include <set>
 #include <thread>
 #include <utility>

@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <optional>
-#include <string_view>
 
 #include "message/claim.hpp"
 #include "transports/replayed.hpp"

@@ -1,7 +1,6 @@
 /// Messages and results as rows of the schema's types (tables.sql), and back.
 #pragma once
 
-#include <chrono>
 #include <cstdint>
 #include <string>
 #include <vector>

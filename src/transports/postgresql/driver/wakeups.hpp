@@ -5,7 +5,6 @@
 /// leave out further notifications for 20 ms, so the owner *follows* that queue: it looks again, less and less often.
 #pragma once
 
-#include <chrono>
 #include <cstdint>
 #include <map>
 #include <optional>

@@ -1,7 +1,5 @@
 #include "transports/rabbitmq/amqp/link.hpp"
 
-#include <algorithm>
-
 #include "transports/refused_login.hpp"
 
 namespace leveret::core::rabbitmq {

@@ -12,7 +12,6 @@
 #include <string>
 
 #include "transports/rabbitmq/amqp/connection.hpp"
-#include "transports/rabbitmq/amqp/wire.hpp"
 
 namespace leveret::core::rabbitmq {
 

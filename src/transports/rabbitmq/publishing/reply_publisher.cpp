@@ -4,7 +4,6 @@
 #include <chrono>
 #include <utility>
 
-#include "message/queue_names.hpp"
 #include "transports/rabbitmq/operations/topology.hpp"
 #include "transports/rabbitmq/publishing/fitting.hpp"
 

@@ -1,7 +1,6 @@
 #include "transports/rabbitmq/streams/facts.hpp"
 
 #include <algorithm>
-#include <charconv>
 #include <iterator>
 #include <optional>
 

@@ -5,7 +5,6 @@
 #include <algorithm>
 #include <cstring>
 #include <functional>
-#include <leveret/error.hpp>
 #include <string_view>
 #include <utility>
 
