@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from typing import Self
 
     from leveret import _core
+    from leveret._admin.retention import DeletingOldDead
     from leveret._handlers.handler import Handlers
     from leveret._tasks.registry import AnyApp
     from leveret.schedules.leader import Thread
@@ -158,7 +159,7 @@ class Worker:
         self._lock = threading.Lock()
         self._handlers: Handlers | None = None
         """Set while it runs."""
-        self._schedules: Thread | None = None
+        self._schedules: Thread | DeletingOldDead | None = None
         self._cores: list[_Core] = []
         """The last one takes jobs. The others finish those that they had started."""
         self._counts: Counter[str] = Counter()
@@ -311,6 +312,10 @@ class Worker:
                 from leveret.schedules.leader import keep
 
                 self._schedules = keep(self._app, self._handlers.context)
+            elif self._schedules is None and self._handlers is not None:
+                from leveret._admin.retention import DeletingOldDead
+
+                self._schedules = DeletingOldDead([self._app])
 
     def stop(self, grace: float | timedelta | None = None) -> WorkerCounts:
         """Stop taking jobs, let running ones finish, return the others to the queue, and leave the lifespans.

@@ -13,21 +13,26 @@ from leveret._admin.jobs import DeadJob, page_for_all
 from leveret._admin.names import ordered_queue
 from leveret._admin.queues import stats_of
 from leveret._admin.workers import reports
+from leveret._base import clock
+from leveret._tasks.publishing import connection_of
+from leveret._tasks.registry import registry_of
 from leveret._tasks.spec import spec_of
 from leveret.errors import Closed, Error, NotFound
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from leveret._core import Client
     from leveret._tasks.registry import AnyApp
 
-__all__ = ["OldDead"]
+__all__ = ["DeletingOldDead", "OldDead"]
 
 _SHORTEST = 1000
 _LONGEST = 3_600_000
 """The most milliseconds between two checks."""
 _FIRST_PAGE = 100
+_STEP = 2.0
+"""Seconds between two turns of `DeletingOldDead`."""
 
 _log = logging.getLogger("leveret.schedules")
 
@@ -102,3 +107,25 @@ class OldDead:
                     yield at, each.id
             more = more and old > 0
             cursor = entries[-1][0] if entries else ""
+
+
+class DeletingOldDead:
+    """A thread that deletes old dead jobs for a worker without schedules. Otherwise their leader does that."""
+
+    def __init__(self, apps: Sequence[AnyApp]) -> None:
+        """Start it, if any of the apps has `keep_dead`."""
+        self._stopping = threading.Event()
+        for app in apps:
+            if (keep_ms := registry_of(app).keep_dead_ms) is not None:
+                threading.Thread(target=self._run, args=(app, keep_ms), name="leveret-old-dead", daemon=True).start()
+
+    def stop(self) -> None:
+        """Let it end."""
+        self._stopping.set()
+
+    def _run(self, app: AnyApp, keep_ms: int) -> None:
+        old = None
+        while not self._stopping.wait(_STEP):
+            with suppress(Error):  # the worker logs that the broker is away
+                old = old or OldDead(app, keep_ms, connection_of(app).client())
+                old.look(clock.now())

@@ -298,6 +298,10 @@ def _serve(arguments: _Arguments) -> None:
         )
         _tell_facts(child, apps, handlers, url)
         _record_frames_of_crashes()
+        if arguments.child == 0 and not arguments.schedules_to and any(has_schedules(app) for app in apps):
+            from leveret._admin.retention import DeletingOldDead
+
+            DeletingOldDead(apps)
         if child.alone and not is_green():
             from leveret._handlers.interrupts import interrupt_by_signal
 
