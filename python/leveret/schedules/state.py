@@ -11,6 +11,7 @@
 | `schedules-seed` | moves the times of `every`, so that many installations are not due in the same second |
 | `schedules-witness` | a `Witness` |
 | `schedule-pause/NAME` | a `Pause` |
+| `schedule-gone/NAME` | since when a schedule with a pause or a run has been missing |
 | `purged/QUEUE` | when the waiting jobs of a queue were deleted, in milliseconds since 1970 |
 | `schedule-run/NAME` | a `State`: the last job that was sent on request, with its time in `done` |
 | `schedule-ask/MESSAGE` | an `Ask`; MESSAGE is the id of the message that is to be sent |
@@ -78,6 +79,8 @@ __all__ = [
 
 FORGOTTEN = 600_000
 """Milliseconds after which a schedule in code is removed if no worker declares it any more."""
+_MAY_RETURN = 30 * 86_400_000
+"""Milliseconds for which the pause of a removed schedule stays, in case a deployment brings it back."""
 SILENT = 75_000
 """Milliseconds without a note after which a version has no living worker. Earlier releases note once a minute."""
 ANSWERED_IN = 5_000
@@ -92,11 +95,12 @@ SEED = "schedules-seed"
 WITNESS = "schedules-witness"
 PAUSES = "schedule-pause/"
 RUNS = "schedule-run/"
+GONE = "schedule-gone/"
 ASKS = "schedule-ask/"
 TICKS = "tick/"
 STATES = "ticks/"
 BURSTS = "sending/"
-KNOWN = (GROUPS, CALL, TROUBLES, ALIVE, SEED, WITNESS, PURGED, PAUSES, RUNS, ASKS, TICKS, STATES, BURSTS)
+KNOWN = (GROUPS, CALL, TROUBLES, ALIVE, SEED, WITNESS, PURGED, PAUSES, RUNS, GONE, ASKS, TICKS, STATES, BURSTS)
 """The prefixes of the facts that `Known` reads."""
 
 _log = logging.getLogger("leveret.schedules")
@@ -214,6 +218,7 @@ class Known:
         self.pauses: dict[str, Pause] = {}
         self.purged: dict[str, int] = {}
         self.runs: dict[str, State] = {}
+        self.gone: dict[str, int] = {}
         self.states: dict[str, State] = {}
         self.bursts: dict[str, Bursts] = {}
         self.asks: dict[str, Ask] = {}
@@ -242,6 +247,7 @@ class Known:
             PURGED: (self.purged, int),
             PAUSES: (self.pauses, msgspec.json.Decoder(Pause).decode),
             RUNS: (self.runs, read_state),
+            GONE: (self.gone, int),
             ASKS: (self.asks, msgspec.json.Decoder(Ask).decode),
             TICKS: ({}, lambda data: take_states({rest: read_state(data)})),
             STATES: ({}, lambda data: take_states(decode(data, States).states)),
@@ -354,7 +360,17 @@ class Known:
         for application in no_table:
             if application in self.troubles or f"{application}/table" in self.alive:
                 changes += [(TROUBLES + application, None), (f"{ALIVE}{application}/table", None)]
-        return changes
+        return changes + self._left_behind(now)
+
+    def _left_behind(self, now: int) -> list[Change]:
+        """Return the changes that remove the pauses and runs of schedules that have been missing for long."""
+        missing = self.pauses.keys() | self.runs.keys()
+        for group in (*self.groups.values(), *self.added.values()) if missing else ():
+            missing -= {name for each in group.schedules for name in (each.name, f"{group.application}.{each.name}")}
+        changes: list[Change] = [(GONE + name, None) for name in self.gone.keys() - missing]
+        changes += [(GONE + name, str(now).encode()) for name in missing - self.gone.keys()]
+        old = (name for name in missing if now - self.gone.get(name, now) > _MAY_RETURN)
+        return changes + [(kind + name, None) for name in old for kind in (PAUSES, RUNS, GONE)]
 
 
 def _told_apart(name: str, chosen: list[_Chosen]) -> dict[str, _Chosen]:

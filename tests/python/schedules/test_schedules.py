@@ -163,6 +163,19 @@ def test_what_no_worker_declares_any_more_is_forgotten_after_ten_minutes_while_o
     assert [each.name for each in site.app.schedules.list()] == ["new"]
 
 
+@pytest.mark.parametrize(("days", "is_paused"), [(29, True), (31, False)])
+def test_the_pause_of_a_removed_schedule_stays_for_30_days(site: Site, days: int, *, is_paused: bool) -> None:
+    site.declare(("old", cron("0 3 * * *"), note(site).args("old")))
+    site.app.schedules.pause("old")
+    new = site.declare(("new", cron("0 3 1 1 *"), note(site).args("new")))
+    for start in (HOUR, days * DAY):
+        for at in range(start, start + HOUR // 3, HOUR // 60):
+            new.note(MONDAY + at, site.client)
+            site.at(at)
+    left = [name for name, value, _ in site.client.facts(0)[2] if name.endswith("/old") and value]
+    assert sorted(left) == (["schedule-gone/old", "schedule-pause/old"] if is_paused else [])
+
+
 def test_the_last_schedule_of_an_application_goes_too_when_its_code_has_none(site: Site) -> None:
     minute = 60 * SECOND
     site.declare(("old", cron("0 3 * * *"), note(site).args("old")))
