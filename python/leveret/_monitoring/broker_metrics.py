@@ -34,6 +34,8 @@ _PATIENCE = 2.0
 """Seconds that an answer may take. Prometheus waits for 10."""
 _UNREAD = 180.0
 """Seconds without a request after which another worker may lead."""
+_MOST_IDLE = 100
+"""If more queues than this are empty and have no worker or task, they get no series."""
 
 
 class Watch:
@@ -148,7 +150,10 @@ class Reader:
         live = workers(self._client)
         of_tasks = {queue for worker in live for queue in worker.task_queues}
         read = {queue for worker in live for queue in worker.queues}
-        rows = self._queues.rows(self._client, {*names, *of_tasks, *read}, live)
+        named = {*names, *of_tasks, *read}
+        rows = self._queues.rows(self._client, named, live)
+        idle = {row.name for row in rows if row.is_empty and not row.consumers and not row.paused} - named
+        rows = [row for row in rows if len(idle) <= _MOST_IDLE or row.name not in idle]
         found = with_busy_readers(self._client, rows, live)
         unused = sorted(of_tasks.difference(row.name for row in found))  # the first job or worker creates a queue
         found += [QueueTotal(name, ready_jobs=0, running_jobs=0, dead=0, consumers=0) for name in unused]
