@@ -80,7 +80,7 @@ class Database:
 
     def script(self, queues: Iterable[str], roles: Mapping[str, Iterable[str]]) -> str:
         """Return the statement that creates, upgrades or mends the schema, creates queues, and gives roles rights."""
-        calls = ["mend(true)", *(f"v1_declare(database_id(), {literal(queue)})" for queue in queues)]
+        calls = ["mend(true)", *(f"declare_forever({literal(queue)})" for queue in queues)]
         calls += [f"allow({literal(role)}, {literal(part)})" for part, names in roles.items() for role in names]
         return _core.postgresql_setup_script(self.url, "".join(f"PERFORM {call};\n" for call in calls))
 

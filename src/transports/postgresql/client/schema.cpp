@@ -37,6 +37,8 @@ constexpr const char* kSqlFiles[] = {
     ,
 #include "transports/postgresql/sql/removing.sql"
     ,
+#include "transports/postgresql/sql/expiring.sql"
+    ,
 #include "transports/postgresql/sql/facts.sql"
     ,
 #include "transports/postgresql/sql/reading.sql"

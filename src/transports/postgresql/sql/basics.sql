@@ -70,8 +70,9 @@ END $$;
 CREATE OR REPLACE FUNCTION v1_declare(database text, wanted text) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
   PERFORM expect(database = database_id());
-  IF NOT v1_has_queue(wanted) THEN
+  IF NOT EXISTS (SELECT FROM queue WHERE name = wanted AND idle_since IS NULL) THEN
     PERFORM commit_durably();
+    UPDATE queue SET idle_since = NULL WHERE name = wanted;  -- waits for clean_queues
     INSERT INTO queue VALUES (wanted) ON CONFLICT DO NOTHING;
   END IF;
 END $$;

@@ -157,7 +157,6 @@ END $$;
 CREATE OR REPLACE FUNCTION v1_clean(cap_bytes bigint, goes_on boolean) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
   step CONSTANT bigint := 5000;
-  month CONSTANT bigint := 30 * 86400000::bigint;
   now bigint := now_ms();
   c cleaning;
   cap bigint := coalesce((SELECT encode(value, 'escape')::bigint FROM once WHERE key = 'cap on results'), cap_bytes);
@@ -210,13 +209,10 @@ BEGIN
     ORDER BY expires LIMIT step FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS removed = ROW_COUNT;
   more := more OR removed = step;
-  -- A cancellation stays as long as any message that was stored before it, or in the month after it.
-  DELETE FROM cancelled WHERE ctid = ANY (ARRAY(
-    SELECT ctid FROM (SELECT ctid, time FROM cancelled ORDER BY n LIMIT step) oldest
-    WHERE time + month < now AND time + month < least(now, (SELECT stored FROM body ORDER BY msg LIMIT 1))));
-  GET DIAGNOSTICS removed = ROW_COUNT;
+  more := clean_cancelled(now, step) OR more;
+  PERFORM clean_queues(now);
   more := let_out_told(step) OR more;
-  more := clean_gates(now, step) OR more OR removed = step;
+  more := clean_gates(now, step) OR more;
   RETURN CASE WHEN more OR NOT EXISTS (
     SELECT FROM once WHERE key = 'dropped results' AND expires + 0 >= c.time + 7 * 86400000) THEN more END;
 END $$;

@@ -162,6 +162,9 @@ DECLARE
 BEGIN
   PERFORM expect(database = database_id()), commit_durably();
   INSERT INTO receipt VALUES (my_expires, my_token, '');
+  -- The sender may have declared a queue long ago: see clean_queues.
+  PERFORM announce(m.queue) FROM unnest(messages) m
+  WHERE NOT EXISTS (SELECT FROM queue q WHERE q.name = m.queue AND q.idle_since IS NULL OFFSET 0);
   my_answer := publish(messages, results, false);
   IF my_answer <> '' THEN
     UPDATE receipt SET answer = my_answer WHERE expires = my_expires AND token = my_token;

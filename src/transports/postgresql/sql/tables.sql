@@ -197,6 +197,13 @@ IF NOT EXISTS (SELECT FROM pg_index WHERE indrelid = 'result'::regclass
                AND strpos(replace(pg_get_indexdef(indexrelid), '"', ''), '(expires)') > 0) THEN
   CREATE INDEX ON result (expires);
 END IF;
+-- The same for what expiring.sql stores.
+IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'queue'::regclass AND attname = 'idle_since') THEN
+  ALTER TABLE queue ADD COLUMN idle_since bigint, ADD COLUMN stays boolean NOT NULL DEFAULT false;
+  ALTER TABLE cancelled ADD COLUMN needed bigint NOT NULL DEFAULT 0;
+  CREATE INDEX ON cancelled (greatest(time, needed));
+  ALTER TABLE cleaning ADD COLUMN queues_at bigint, ADD COLUMN cancelled_before bigint, ADD COLUMN searched bigint;
+END IF;
 -- The same for the number of permits that a row stands for.
 IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'rest'::regclass AND attname = 'cost') THEN
   ALTER TABLE permit ADD COLUMN cost bigint NOT NULL DEFAULT 1;
