@@ -2,6 +2,7 @@
 #include "transports/sqlite/repair/upkeep.hpp"
 
 #include <nanobind/stl/string.h>
+#include <nanobind/stl/tuple.h>
 #include <nanobind/stl/vector.h>
 
 #include <utility>
@@ -41,6 +42,17 @@ void back_up(const std::string& from, const std::string& to, const nb::object& r
   const sqlite::progress_report progress = progress_to(report);
   const gil_released released;
   sqlite::back_up(from, to, progress);
+}
+
+std::tuple<bool, bool, std::int64_t> room_of(const std::string& path) {
+  const gil_released released;
+  const sqlite::disk_room room = sqlite::room_of(path);
+  return {room.for_sends() < static_cast<std::uint64_t>(room.log / 2), room.is_nearly_full(), room.free_pages};
+}
+
+void compact(const std::string& path) {
+  const gil_released released;
+  sqlite::compact(path);
 }
 
 nb::dict recover(const std::string& from, const std::string& to, const nb::object& report) {
@@ -85,6 +97,9 @@ void init_upkeep(nb::module_& m) {
       nb::sig("def back_up_sqlite(path: str, to: str, "
               "progress: collections.abc.Callable[[int, int], object] | None) -> None"),
       "Copies the state of a database file at one moment, while other programs use it. No job is running in the copy.");
+  m.def("sqlite_room", &room_of, nb::arg("path"),
+        "Returns whether the disk of a database file is full, whether it is nearly full, and the file's free bytes.");
+  m.def("compact_sqlite", &compact, nb::arg("path"), "Returns the free pages of a database file to the disk.");
   m.def("recover_sqlite", &recover, nb::arg("path"), nb::arg("to"), nb::arg("progress").none(),
         nb::sig("def recover_sqlite(path: str, to: str, "
                 "progress: collections.abc.Callable[[int, int], object] | None) -> leveret._structs.Recovered"),

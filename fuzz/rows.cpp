@@ -19,6 +19,7 @@
 #include "settling/redelivery.hpp"
 #include "transports/sqlite/file/bell.hpp"
 #include "transports/sqlite/file/database.hpp"
+#include "transports/sqlite/store/expiry.hpp"
 #include "transports/sqlite/store/store.hpp"
 
 namespace {
@@ -263,7 +264,7 @@ extern "C" int LLVMFuzzerTestOneInput(const unsigned char* data, std::size_t siz
     s.set_report({kReportWorker, "w", "{}", {}, kNow, std::chrono::milliseconds(1)}, kNow);
     (void)s.reports(kReportWorker, {}, 0);
     (void)s.reports(kReportProgress, "m", 0);
-    s.trim_control(kNow);
+    if (sqlite::expiry old(s); old.is_due(kNow, true)) old.step(kNow, true);
     s.commit();
   });
   f.look([](store& s) {

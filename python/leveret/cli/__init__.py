@@ -44,6 +44,7 @@ COMMANDS = {
     "build": "Compile C++ tasks to a plugin or a program.",
     "check": "Compare tasks with waiting jobs, or with their C++ code.",
     "backup": "Copy a SQLite file that is in use.",
+    "compact": "Return the free space in a SQLite file to the disk.",
     "recover": "Save the jobs of a damaged SQLite file.",
     "setup": "Prepare PostgreSQL or RabbitMQ.",
     "demo": "Run 10,000 jobs and check every result.",

@@ -163,6 +163,8 @@ def examine(
         store = _core.split_results(chosen)[1]
         file = file_of(store) if store.startswith("sqlite:") else None
         has_store = examine_postgresql(checks, database, "results: ") if database else file and file.exists()
+        if file and has_store:
+            checks.run("disk space", lambda: disk_status(file))
         if has_store and all(entry["status"] != FAILED for entry in checks.found):
             checks.run("store", lambda: _store_owner.status(chosen))
             checks.run("retention", lambda: retention.status(chosen))
@@ -185,6 +187,7 @@ def examine_sqlite(checks: Checks, path: Path, *, full: bool) -> bool:
     if not path.exists():
         checks.add("broker", OK, f"{path} does not exist yet: the first job creates it")
         return False
+    checks.run("disk space", lambda: disk_status(path))
     checks.run("content", lambda: content_status(path, full=full))
     return True
 
@@ -319,6 +322,20 @@ def file_system_status(path: Path) -> tuple[str, str]:
     if kind in _RAM_ONLY:
         return WARNING, f"{text}: a restart of the machine deletes all jobs; use a disk"
     return OK, text
+
+
+def disk_status(path: Path) -> tuple[str, str]:
+    """Tell whether the disk of a SQLite file has room for more jobs."""
+    from leveret import _core
+
+    is_full, is_nearly_full, unused = _core.sqlite_room(str(path))
+    compact = f"{unused / 1e6:.1f} MB of the file are unused, which leveret compact {path} returns to the disk"
+    remedy = "free some space, or remove jobs with leveret purge, leveret purge --dead or leveret jobs erase"
+    if is_full:
+        return FAILED, f"the disk of {path} is full, so sends are refused: {remedy}"
+    if is_nearly_full:
+        return WARNING, f"the disk of {path} is nearly full: {remedy}; {compact}"
+    return OK, compact if unused > _MOST_BYTES else "enough"
 
 
 def content_status(path: Path, *, full: bool) -> tuple[str, str]:

@@ -46,6 +46,7 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
     }
     change_in_time("declare \"" + queue + "\"", call_for(then, [queue](store& db, const seat&, unix_ms) {
                      db.declare(queue);
+                     db.mark_as_used(queue);
                      return declared{true};
                    }));
   }
@@ -139,9 +140,7 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
   }
 
   void end_waiting(std::vector<waiting_change> changes, reply<std::vector<bool>> then) override {
-    change("end waiting jobs", then, [changes = std::move(changes)](store& db, const seat&, unix_ms now) {
-      return db.end_waiting(changes, now);
-    });
+    pass("end waiting jobs", ending(std::move(changes), then));
   }
 
   void replace_waiting(job_replacement what, reply<bool> then) override {
@@ -154,9 +153,7 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
          [part, cursor](store& db, const seat&, unix_ms) { return db.read_records(part, cursor); });
   }
 
-  void erase(erasure what, done then) override {
-    change("erase jobs", then, [what = std::move(what)](store& db, const seat&, unix_ms) { db.erase(what); });
-  }
+  void erase(erasure what, done then) override { pass("erase jobs", erasing(std::move(what), then)); }
 
   void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
                    reply<std::uint64_t> then) override {
@@ -180,8 +177,7 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
   }
 
   void keep_results(std::vector<result_chunk> results, done then) override {
-    change("store results", then,
-           [results = std::move(results)](store& db, const seat&, unix_ms now) { add_results(db, results, now); });
+    pass("store results", adding_results(std::move(results), then));
   }
 
   void publish_report(report r, done then) override {
@@ -253,10 +249,7 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
 
  private:
   void store_report(report r, const done& then) {
-    auto run = [r = std::move(r)](store& db, const seat&, unix_ms now) {
-      db.set_report(r, now);
-      db.trim_control(now);
-    };
+    auto run = [r = std::move(r)](store& db, const seat&, unix_ms now) { db.set_report(r, now); };
     pass("make a report known", change_op{{std::move(run), then}, /*may_be_lost=*/true});
   }
 
@@ -275,10 +268,6 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
   template <class T, class Work>
   void change(std::string_view doing, const reply<T>& then, Work work) {
     pass(doing, change_op{call_for(then, std::move(work))});
-  }
-  template <class Work>
-  void change(std::string_view doing, const done& then, Work work) {
-    pass(doing, change_op{{std::move(work), then}});
   }
   void change_in_time(const std::string& doing, store_call call) {
     change_op op{std::move(call)};

@@ -117,7 +117,7 @@ void store_queues::subscribe(const source_ptr& s) {
     if (!publishes(s->queue)) s->events.on_lost(std::move(tokens));
   });
   own.on_ended = sql_.calls.guarded([this, s, id](const failure&) {
-    declared_.erase(s->queue);
+    declared_.clear();                                // an idle queue is removed with all its parts
     if (s->subscription == *id) s->subscription = 0;  // until the next poll
   });
   s->given = window_of(*s);

@@ -20,6 +20,7 @@
 #include <utility>
 
 #include "base/system.hpp"
+#include "base/wall_clock.hpp"
 #include "message/ids.hpp"
 #include "transports/sqlite/file/bell_layout.hpp"
 #include "transports/sqlite/file/database.hpp"
@@ -425,7 +426,21 @@ bell_slot& seat::slot_at(std::uint32_t index) const { return at_->slots[index]; 
 
 std::uint32_t seat::slots_in_use() const { return std::min(at_->header->top.load(), kSlots); }
 
-void seat::beat() { slot_.load()->beats.fetch_add(1); }
+void seat::beat() {
+  slot_.load()->beats.fetch_add(1);
+  slot_.load()->dated_nonce.store(nonce_ + static_cast<std::uint64_t>(wall_clock_now()));
+}
+
+bool seat::all_expect_removed_queues() const {
+  for (std::uint32_t i = 0; i < slots_in_use(); ++i) {
+    const std::uint64_t nonce = at_->slots[i].nonce.load();
+    const std::uint64_t beat_at = at_->slots[i].dated_nonce.load() - nonce;
+    if (static_cast<std::uint64_t>(wall_clock_now()) - beat_at < 60'000) continue;
+    std::uint32_t beats = 0;
+    if (judge({identity().bell, i, static_cast<std::int64_t>(nonce)}, beats) != life::dead) return false;
+  }
+  return true;
+}
 
 life seat::judge(const seat_identity& other, std::uint32_t& beats) const {
   beats = 0;

@@ -108,6 +108,9 @@ class seat {
 
   // Liveness.
   void beat();
+  /// Whether all transports of the file have had a beat in the last minute, and none is of a release that expects
+  /// queues to stay forever.
+  [[nodiscard]] bool all_expect_removed_queues() const;
   [[nodiscard]] life judge(const seat_identity& other, std::uint32_t& beats) const;
 
   /// Whether the sidecar's file was removed or replaced. `rebind` then takes a slot in the new file, which it creates

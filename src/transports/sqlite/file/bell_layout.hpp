@@ -36,7 +36,9 @@ struct bell_slot {
   std::atomic<std::uint64_t> interest;
   std::atomic<std::uint64_t> rung;
   std::atomic<std::uint64_t> offer;  ///< see offers.cpp
-  char unused[16];
+  /// `nonce` plus the time of the last beat. Releases that expect queues to stay forever do not write it.
+  std::atomic<std::uint64_t> dated_nonce;
+  char unused[8];
 };
 static_assert(sizeof(bell_slot) == 64);
 static_assert(std::atomic<std::uint64_t>::is_always_lock_free && std::atomic<std::uint32_t>::is_always_lock_free);

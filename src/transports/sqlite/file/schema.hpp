@@ -142,7 +142,6 @@ inline constexpr const char* kAddCancelled =
 inline constexpr const char* kCancelledAfter =
     "SELECT n, id, terminate, expires FROM cancelled WHERE n > ?1 ORDER BY n LIMIT ?2";
 inline constexpr const char* kCancelledUntil = "SELECT expires FROM cancelled WHERE id = ?1";
-inline constexpr const char* kTrimCancelled = "DELETE FROM cancelled WHERE n = ?1";
 inline constexpr const char* kSetReport =
     "INSERT INTO report(kind, id, time, expires, body) VALUES(?1, ?2, ?3, ?4, ?5) "
     "ON CONFLICT(kind, id) DO UPDATE SET time = ?3, expires = ?4, body = ?5";
@@ -150,7 +149,6 @@ inline constexpr const char* kReports =
     "SELECT id, time, body FROM report WHERE kind = ?1 AND expires > ?2 ORDER BY id";
 inline constexpr const char* kOneReport =
     "SELECT id, time, body FROM report WHERE kind = ?1 AND id = ?3 AND expires > ?2";
-inline constexpr const char* kTrimReports = "DELETE FROM report WHERE expires <= ?1";
 inline constexpr const char* kReadyAfter =
     "SELECT seq, msg, bytes FROM ready WHERE queue = ?1 AND seq > ?2 ORDER BY seq LIMIT ?3";
 inline constexpr const char* kDelayedOf =

@@ -12,6 +12,7 @@
 #include <memory>
 #include <optional>
 #include <set>
+#include <thread>
 
 #include "base/system.hpp"
 #include "message/gates.hpp"
@@ -475,6 +476,53 @@ void back_up(const std::string& from, const std::string& to, const progress_repo
   }
   target.finish();
   if (progress) progress(2, 2);
+}
+
+disk_room room_of(const std::string& path) {
+  location at;
+  at.path = absolute(path);
+  prepare_file(at);
+  try {
+    connection db = open_database(at, kPatienceMs);
+    db.busy_timeout(kPatienceMs);
+    return measure_room(db, at.path);
+  } catch (const database_error& e) {
+    failed("cannot read " + path, e);
+  }
+}
+
+void compact(const std::string& path) {
+  const std::string doing = "cannot compact " + path;
+  location at;
+  at.path = absolute(path);
+  prepare_file(at);
+  try {
+    connection db = open_database(at, kPatienceMs);
+    const auto empty_log = [&db] {
+      db.busy_timeout(0);
+      for (int waited = 0; !db.empty_log(); ++waited) {
+        if (waited == kPatienceMs)
+          throw database_error(SQLITE_BUSY, "another program keeps reading it; try again later");
+        std::this_thread::sleep_for(std::chrono::milliseconds(1));
+      }
+      db.busy_timeout(kPatienceMs);
+    };
+    db.execute("PRAGMA wal_autocheckpoint = 0; PRAGMA temp_store = FILE");  // see store::try_checkpoint
+    empty_log();
+    // The whole content passes through the log.
+    const disk_room room = measure_room(db, at.path);
+    const std::int64_t content = db.integer("PRAGMA page_count") * db.integer("PRAGMA page_size") - room.free_pages;
+    if (content > room.free + room.log) {
+      throw storage_failed(doing + ": that needs " + std::to_string(1 + content / 1'000'000) +
+                           " MB free on its disk; remove more jobs, or stop all programs, copy it to another disk with "
+                           "leveret backup, and put the copy in its place");
+    }
+    db.execute("VACUUM");
+    empty_log();
+  } catch (const database_error& e) {
+    if (e.corrupt()) throw storage_failed(doing + ": " + corrupt_text(at.path, e.what()));
+    failed(doing, e);
+  }
 }
 
 recovered recover(const std::string& from, const std::string& to, const progress_report& progress) {

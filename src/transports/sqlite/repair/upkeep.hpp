@@ -6,6 +6,8 @@
 #include <string>
 #include <vector>
 
+#include "transports/sqlite/file/disk_room.hpp"
+
 namespace leveret::core::sqlite {
 
 /// Called from time to time with the progress. An exception from it ends the work.
@@ -27,6 +29,13 @@ struct file_state {
 /// Copies the file as it is at one moment, while other processes continue to use it. In the copy, running messages are
 /// waiting. Blocks. Throws storage_failed. `to` must not exist; it is complete or does not exist afterwards.
 void back_up(const std::string& from, const std::string& to, const progress_report& progress);
+
+/// The space that the file has left. Blocks. Throws storage_failed.
+[[nodiscard]] disk_room room_of(const std::string& path);
+
+/// Returns the file's free pages to the disk. Other processes may use the file, but cannot write meanwhile. Blocks.
+/// Throws storage_failed.
+void compact(const std::string& path);
 
 /// A message whose place in a queue can be read, but not its content.
 struct lost_message {

@@ -1,9 +1,6 @@
 #include "transports/sqlite/store/store.hpp"
 
 #include <sqlite3.h>
-#include <sys/stat.h>
-#include <sys/statvfs.h>
-#include <unistd.h>
 
 #include <algorithm>
 #include <cstring>
@@ -19,8 +16,7 @@ namespace leveret::core::sqlite {
 namespace {
 
 constexpr int kReadPatienceMs = 1000;
-constexpr std::int64_t kCheckpointBytes = 8 << 20;
-constexpr std::int64_t kDiskParts = 16;  // on a small disk, the log uses at most this fraction
+constexpr std::uint64_t kSmallCommit = 32u << 10;  // bytes in the log
 /// The number of keys that are reserved at a time. A commit that reserves none does not write the page of `state`,
 /// which is a fifth of what a small commit writes.
 constexpr std::int64_t kReserve = 1024;
@@ -28,26 +24,11 @@ constexpr std::int64_t kLongLog = 8;  // this many times the size at which a che
 // After an incomplete checkpoint, the next one is due when the log has grown by this fraction.
 constexpr std::int64_t kCheckpointAgain = 8;
 
-/// The size of the disk and the free space for this process. Very large if the system does not tell.
-struct disk_space {
-  std::int64_t all = std::int64_t{1} << 60;
-  std::int64_t free = std::int64_t{1} << 60;
-
-  explicit disk_space(const std::string& path) {
-    struct statvfs disk{};
-    if (::statvfs(path.c_str(), &disk) != 0 || disk.f_blocks == 0) return;
-    const auto unit = static_cast<std::int64_t>(disk.f_frsize);
-    all = static_cast<std::int64_t>(disk.f_blocks) * unit;
-    free = static_cast<std::int64_t>(::geteuid() == 0 ? disk.f_bfree : disk.f_bavail) * unit;
-  }
-};
-
-std::int64_t size_of(const std::string& path) {
-  struct stat file{};
-  return ::stat(path.c_str(), &file) == 0 ? static_cast<std::int64_t>(file.st_size) : 0;
-}
-
 }  // namespace
+
+std::string family_of(std::string_view queue) {
+  return base_queue(unordered_queue(without_shard(without_large(base_queue(queue)))));
+}
 
 store::store(const location& at, store_options options)
     : db_(open_database(at, options.patience_ms)),
@@ -59,8 +40,7 @@ store::store(const location& at, store_options options)
   db_.count_wal_pages();
   page_size_ = db_.integer("PRAGMA page_size");
   path_ = at.path;
-  checkpoint_bytes_ =
-      faults::threshold("LEVERET_CHECKPOINT_BYTES", std::min(kCheckpointBytes, disk_space(path_).all / kDiskParts));
+  room(0);
   const std::pair<statement*, const char*> all[] = {
       {&begin_, "BEGIN IMMEDIATE"},
       {&commit_, "COMMIT"},
@@ -121,11 +101,9 @@ store::store(const location& at, store_options options)
       {&add_cancelled_, sql::kAddCancelled},
       {&cancelled_after_, sql::kCancelledAfter},
       {&cancelled_until_, sql::kCancelledUntil},
-      {&trim_cancelled_, sql::kTrimCancelled},
       {&set_report_, sql::kSetReport},
       {&reports_, sql::kReports},
       {&one_report_, sql::kOneReport},
-      {&trim_reports_, sql::kTrimReports},
       {&ready_after_, sql::kReadyAfter},
       {&delayed_of_, sql::kDelayedOf},
       {&leased_after_, sql::kLeasedAfter},
@@ -167,7 +145,10 @@ bool store::begin(bool sync) {
     synced_ = sync;
   }
   committing_ = false;
+  queues_.clear();
   if (log_doubtful_ && !renew_log()) return false;
+  // A log that has grown behind a reader keeps that space until it is emptied.
+  if (room_.is_nearly_full() && room_.has_long_log() && empty_log()) check_disk_again();
   // The caller waits itself, so that it can name the process that it waits for. For reads SQLite waits, because the log
   // may be in recovery.
   db_.busy_timeout(0);
@@ -181,6 +162,10 @@ bool store::begin(bool sync) {
 void store::commit() {
   for (const auto& [queue, t] : tallies_) count_.run(queue, t.ready, t.ready_jobs, t.delayed, t.running, t.dead);
   if (state_changed_) save_state_.run(seq_end_, result_bytes_);
+  // If the log took the space by which the file must grow, it could never be emptied.
+  if (room(kSmallCommit).has_long_log() && room_.free < room_.log) {
+    throw database_error(SQLITE_FULL, "its log cannot be emptied, perhaps because a program keeps reading");
+  }
   committing_ = true;
   try {
     commit_.run();
@@ -191,7 +176,6 @@ void store::commit() {
   committing_ = false;
   gates_.end_transaction(false);
   tallies_.clear();
-  declared_.clear();
   state_loaded_ = state_changed_ = false;
 }
 
@@ -200,17 +184,17 @@ void store::rollback() noexcept {
   tallies_.clear();
   state_loaded_ = state_changed_ = false;
   seq_ = seq_end_ = -1;  // the reservation may have been rolled back too
-  for (const std::string& name : declared_) {
-    ordered_.erase(queues_[name]);
-    queues_.erase(name);
-  }
-  declared_.clear();
+  queues_.clear();
+  check_disk_again();
   rings_ = 0;
   // After some errors, SQLite has already rolled back.
   if (db_.in_transaction()) sqlite3_exec(db_.handle(), "ROLLBACK", nullptr, nullptr, nullptr);
 }
 
-void store::begin_read() { begin_read_.run(); }
+void store::begin_read() {
+  queues_.clear();
+  begin_read_.run();
+}
 
 void store::end_read() noexcept {
   gates_.end_transaction(false);
@@ -219,12 +203,13 @@ void store::end_read() noexcept {
 
 void store::checkpoint_if_needed() {
   const std::int64_t bytes = db_.wal_pages() * page_size_;
-  if (bytes < checkpoint_bytes_) {
+  // The next transaction must fit into the space that the log has already.
+  if (room_.is_nearly_full() && bytes >= room_.log / 2) return try_checkpoint();
+  if (bytes < room_.log) {
     checkpointed_at_ = 0;
     return;
   }
-  if (checkpointed_at_ != 0 &&
-      (db_.wal_pages() - checkpointed_at_) * page_size_ < checkpoint_bytes_ / kCheckpointAgain &&
+  if (checkpointed_at_ != 0 && (db_.wal_pages() - checkpointed_at_) * page_size_ < room_.log / kCheckpointAgain &&
       db_.wal_pages() >= checkpointed_at_) {
     return;
   }
@@ -250,16 +235,12 @@ void store::try_checkpoint() noexcept {
   if (db_.in_transaction()) sqlite3_exec(db_.handle(), "ROLLBACK", nullptr, nullptr, nullptr);
 }
 
-// A settlement needs space in the log, and the log can be emptied only if the file can grow by the log's content. On a
-// disk that messages have filled, no job could end any more. So messages leave free what the log and the file need
-// until the next checkpoint, and as much again as two logs, on the disk or in the file's own free pages.
-std::uint64_t store::room() {
-  const std::int64_t file_grows = db_.integer("PRAGMA page_count") * page_size_ - size_of(path_);
-  const std::int64_t log_grows = checkpoint_bytes_ - size_of(path_ + "-wal");
-  const std::int64_t free =
-      disk_space(path_).free - std::max<std::int64_t>(file_grows, 0) - std::max<std::int64_t>(log_grows, 0);
-  const std::int64_t left = free + db_.integer("PRAGMA freelist_count") * page_size_ - 2 * checkpoint_bytes_;
-  return free < 0 || left < 0 ? 0 : static_cast<std::uint64_t>(left);
+const disk_room& store::room(std::uint64_t bytes) {
+  unmeasured_ += bytes;
+  if (!room_.is_nearly_full() && unmeasured_ < static_cast<std::uint64_t>(room_.log / 8)) return room_;
+  room_ = measure_room(db_, path_, room_.log);
+  unmeasured_ = 0;
+  return room_;
 }
 
 bool store::renew_log() {
@@ -279,7 +260,7 @@ bool store::empty_log() noexcept {
   }
 }
 
-bool store::has_long_log() const noexcept { return db_.wal_pages() * page_size_ > kLongLog * checkpoint_bytes_; }
+bool store::has_long_log() const noexcept { return db_.wal_pages() * page_size_ > kLongLog * room_.log; }
 
 void store::load_state() {
   if (state_loaded_) return;
@@ -323,15 +304,22 @@ std::optional<queue_key> store::find_queue(const std::string& name) {
 
 void store::know(const std::string& name, queue_key queue) {
   queues_[name] = queue;
+  ordered_.erase(queue);  // the key may have been that of a removed queue
   if (is_ordered(name)) ordered_.insert(queue);
 }
 
 queue_key store::declare(const std::string& name) {
   if (const auto found = find_queue(name)) return *found;
   add_queue_.run(name);
-  declared_.push_back(name);
   know(name, sqlite3_last_insert_rowid(db_.handle()));
+  // A sender stores this fact only once, and it may have been removed with the queue.
+  if (needs_fact(name)) set_facts({{std::string(kPriorityFact) + name, "{}"}});
   return queues_[name];
+}
+
+void store::mark_as_used(const std::string& name) {
+  statement(db_, "DELETE FROM report WHERE kind = ?1 AND id = ?2")
+      .run(std::string_view(kIdleQueueReport), family_of(name));
 }
 
 bool store::add_body(message_key msg, queue_key queue, const message& m) {

@@ -18,6 +18,7 @@
 #include "message/message.hpp"
 #include "transports/sqlite/file/bell.hpp"
 #include "transports/sqlite/file/database.hpp"
+#include "transports/sqlite/file/disk_room.hpp"
 #include "transports/sqlite/file/location.hpp"
 #include "transports/sqlite/store/gates.hpp"
 #include "transports/sqlite/store/job_index.hpp"
@@ -96,6 +97,11 @@ inline constexpr unix_ms kCancelledTtl = 30ll * 86'400'000;
 /// The interest of transports that watch for cancelled jobs. No reply address has this name.
 inline constexpr const char* kCancelledBell = "leveret.cancelled";
 
+/// The kind of the report that marks an idle queue (expiry.hpp). Its id is `family_of` the queue.
+inline constexpr const char* kIdleQueueReport = "idle queue";
+/// The queue of which this one is a part, or else the queue itself.
+[[nodiscard]] std::string family_of(std::string_view queue);
+
 class store {
  public:
   store(const location& at, store_options options);
@@ -128,13 +134,16 @@ class store {
   [[nodiscard]] bool empty_log() noexcept;
   /// Whether that may take seconds, because readers have prevented complete checkpoints for a long time.
   [[nodiscard]] bool has_long_log() const noexcept;
-  /// In a transaction: how much may be written to the log and the file, so that the disk still has space for what ends
-  /// jobs. Does not include what the transaction itself will write to the log. Costs some system calls.
-  [[nodiscard]] std::uint64_t room();
+  /// For a transaction that is about to write `bytes`. While the disk is not nearly full, it is measured only now and
+  /// then.
+  const disk_room& room(std::uint64_t bytes);
+  void check_disk_again() noexcept { unmeasured_ = INT64_MAX; }
 
   // Queues.
   [[nodiscard]] std::optional<queue_key> find_queue(const std::string& name);
   queue_key declare(const std::string& name);
+  /// Ends the time for which the queue has been idle.
+  void mark_as_used(const std::string& name);
 
   // Messages.
   /// Ignores a message whose id already exists: it was sent again because its outcome was unknown.
@@ -238,8 +247,6 @@ class store {
   [[nodiscard]] std::vector<cancelled_job> cancelled_after(std::int64_t& cursor, std::size_t limit);
   void set_report(const report& r, unix_ms now);
   [[nodiscard]] std::vector<report> reports(const std::string& kind, const std::string& id, unix_ms now);
-  /// Drops expired cancellations and reports, at most once a minute.
-  void trim_control(unix_ms now);
   /// In a read transaction.
   [[nodiscard]] message_page browse(const browse_query& query, queue_key queue, const browse_place& after, unix_ms now,
                                     std::size_t bytes, const seat& here);
@@ -251,14 +258,13 @@ class store {
   [[nodiscard]] bool replace_waiting(const job_replacement& what, unix_ms now);
 
  private:
+  friend class expiry;
   friend class gate_store;
 
   /// Whether the job was cancelled at `since` or later.
   [[nodiscard]] bool was_cancelled(const std::string& job, unix_ms since);
   /// Frees the chosen id of a cancelled job that is still there.
   void release_id(const cancellation& job, unix_ms now);
-  /// Removes the old cancellations of jobs that no longer exist.
-  void trim_cancelled(unix_ms now);
   /// Adds the fields of `browsed_message` that are set for a message that was queried by its id.
   void describe(browsed_message& found, message_key msg, queue_key queue, message_state state, const seat& here);
 
@@ -310,14 +316,13 @@ class store {
   bool log_doubtful_ = false;  // an fsync has failed, and the log was not renewed since
   int checkpointed_at_ = 0;
   std::int64_t page_size_ = 4096;
-  std::int64_t checkpoint_bytes_ = 0;
+  disk_room room_;
+  std::uint64_t unmeasured_ = INT64_MAX;  // bytes that were written since `room_` was measured
   std::string path_;
   std::uint64_t rings_ = 0;
   bool finds_expired_fast_ = true;  // false: the file lacks the index, so only `results_to_trim` searches
   bool has_expired_results_ = false;
   bool has_dropped_early_ = false;
-  std::chrono::steady_clock::time_point next_control_trim_;
-  unix_ms next_cancelled_trim_ = 0;
 
   // Changes that the running transaction writes at its end.
   bool state_loaded_ = false;
@@ -327,10 +332,9 @@ class store {
   std::int64_t seq_end_ = -1;
   std::int64_t result_bytes_ = 0;
   std::map<queue_key, tally> tallies_;
-  std::vector<std::string> declared_;
 
-  std::unordered_map<std::string, queue_key> queues_;  // never removed, because queues are not removed
-  std::unordered_set<queue_key> ordered_;              // the ordered ones of them
+  std::unordered_map<std::string, queue_key> queues_;  // for one transaction, because another may remove a queue
+  std::unordered_set<queue_key> ordered_;              // of all queues that were found
 
   std::vector<statement*> statements_;  // all statements below
   statement begin_, commit_, begin_read_, end_read_;
@@ -343,7 +347,7 @@ class store {
   statement add_owner_, move_owner_, has_owner_, drop_owner_, owners_, set_consumer_, drop_consumer_;
   statement drop_consumers_of_, consumers_, all_queues_, one_queue_, held_jobs_, more_delayed_jobs_, due_jobs_;
   statement where_is_, is_leased_, ready_place_, ready_search_, drop_one_ready_, add_cancelled_, cancelled_after_;
-  statement trim_cancelled_, set_report_, reports_, one_report_, trim_reports_, ready_after_, delayed_of_;
+  statement set_report_, reports_, one_report_, ready_after_, delayed_of_;
   statement leased_after_, queue_name_, cancelled_until_;
   statement holder_, add_claim_, change_claim_, drop_claim_, drop_claim_of_job_, trim_claims_, headers_;
   statement set_fact_, has_fact_, facts_after_, last_fact_, forgotten_fact_, removed_fact_, forget_facts_;

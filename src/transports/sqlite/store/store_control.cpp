@@ -2,10 +2,7 @@
 // messages.
 #include <algorithm>
 #include <cstring>
-#include <unordered_map>
 
-#include "codec/codec.hpp"
-#include "codec/scanner.hpp"
 #include "message/ids.hpp"
 #include "transports/cancelled.hpp"
 #include "transports/replayed.hpp"
@@ -18,12 +15,6 @@ namespace leveret::core::sqlite {
 namespace {
 
 constexpr std::size_t kReviseRows = 200;
-constexpr unix_ms kTrimCancelledEvery = 3'600'000;
-/// With more messages or bytes than this, reading them all would keep writers waiting, so no row is removed.
-constexpr std::int64_t kMaxTrimRead = 100'000;
-constexpr std::size_t kMaxTrimBytes = 64u << 20;
-/// How many rows one transaction looks at.
-constexpr std::int64_t kTrimRows = 100'000;
 /// The number of messages to count in front of a message, and behind it. It takes some milliseconds.
 constexpr std::int64_t kMaxCounted = 100'000;
 
@@ -82,14 +73,15 @@ browse_page store::dead_with_ids(queue_key queue, const std::string& name, const
 bool store::revise_step(revise_state& r, const std::string& name, const std::vector<std::string>& ids,
                         const dead_decision& decide, unix_ms now) {
   if (r.up_to < 0) r.up_to = last_seq();
+  const std::size_t most = room(0).jobs_in_a_step(kReviseRows);
   browse_page page;
   if (ids.empty()) {
-    page = dead_page(r.queue, name, r.after, kReviseRows);
+    page = dead_page(r.queue, name, r.after, most);
   } else {
     const auto first = ids.begin() + r.after;
     auto last = first;
     statement size_of(db_, "SELECT sum(length(CAST(record AS BLOB))) FROM dead WHERE id = ?1");
-    for (std::size_t n = 0, bytes = 0; last != ids.end() && n < kReviseRows && bytes < kDeadPageBytes; ++n, ++last) {
+    for (std::size_t n = 0, bytes = 0; last != ids.end() && n < most && bytes < kDeadPageBytes; ++n, ++last) {
       if (rows size = size_of.query(*last); size.next()) bytes += static_cast<std::size_t>(size.integer(0));
     }
     page = dead_with_ids(r.queue, name, {first, last});
@@ -257,48 +249,6 @@ std::vector<report> store::reports(const std::string& kind, const std::string& i
     read(one_report_.query(kind, now, id));
   }
   return out;
-}
-
-void store::trim_cancelled(unix_ms now) {
-  std::unordered_map<std::string, std::int64_t> old;  // the row of each id
-  std::unordered_map<std::string, std::vector<std::string>> by_message;
-  statement expired(db_, "SELECT id, n FROM cancelled WHERE expires <= ?1 ORDER BY n LIMIT ?2");
-  for (rows r = expired.query(now, kTrimRows); r.next();) {
-    const std::string_view id = r.text(0);
-    old.emplace(id, r.integer(1));
-    by_message[std::string(id.substr(0, id.rfind('/')))].emplace_back(id);
-  }
-  if (old.empty()) return;
-  // A job is in its first message, or its line has its id.
-  statement messages(db_, "SELECT id, data FROM body");
-  std::int64_t count = 0;
-  std::size_t bytes = 0;
-  for (rows r = messages.query(); r.next();) {
-    const std::string_view data = r.blob(1);
-    bytes += data.size();
-    if (++count > kMaxTrimRead || bytes > kMaxTrimBytes) return;
-    if (const auto first = by_message.find(std::string(r.text(0))); first != by_message.end()) {
-      for (const std::string& id : first->second) old.erase(id);
-    }
-    if (data.find(R"("id")") == std::string_view::npos) continue;
-    const std::vector<std::uint32_t> offsets = split_lines(data);
-    for (std::size_t i = 0; i + 1 < offsets.size(); ++i) {
-      std::string id;
-      for (json::member_scanner line(data.substr(offsets[i], offsets[i + 1] - 1 - offsets[i])); line.next();) {
-        if (line.key() == "id" && json::unescape(line.raw_value(), id)) old.erase(id);
-      }
-    }
-  }
-  for (const auto& [id, n] : old) trim_cancelled_.run(n);
-}
-
-void store::trim_control(unix_ms now) {
-  if (std::chrono::steady_clock::now() < next_control_trim_) return;
-  next_control_trim_ = std::chrono::steady_clock::now() + std::chrono::minutes(1);
-  trim_reports_.run(now);
-  if (now < next_cancelled_trim_) return;
-  next_cancelled_trim_ = now + kTrimCancelledEvery;
-  trim_cancelled(now);
 }
 
 void store::describe(browsed_message& found, message_key msg, queue_key queue, message_state state, const seat& here) {

@@ -49,7 +49,8 @@ record_page store::read_records(const std::string& part, const std::string& curs
 void store::erase(const erasure& what) {
   load_state();
   statement of_id(db_, "SELECT n, reply, data FROM result WHERE id = ?1");
-  statement rewrite(db_, "UPDATE result SET data = ?2 WHERE n = ?1");
+  // After an UPDATE, SQLite would not merge the pages that have become empty.
+  statement remove(db_, "DELETE FROM result WHERE n = ?1 RETURNING reply, first_line, last_line, expires");
   std::map<std::string_view, std::map<std::string_view, std::string_view>> by_id;
   for (const erasure::chunk& chunk : what.chunks) by_id[chunk.id][chunk.data] = chunk.instead;
   for (const auto& [id, changes] : by_id) {
@@ -61,7 +62,11 @@ void store::erase(const erasure& what) {
       result_bytes_ += static_cast<std::int64_t>(change->second.size()) - static_cast<std::int64_t>(r.blob(2).size());
       state_changed_ = true;
     }
-    for (const auto& [n, data] : changed) rewrite.run(n, blob_view{data});
+    for (const auto& [n, data] : changed) {
+      if (rows r = remove.query(n); r.next()) {
+        add_result_.run(n, r.text(0), id, r.integer(1), r.integer(2), r.integer(3), blob_view{data});
+      }
+    }
   }
   statement drop_progress(db_, "DELETE FROM report WHERE kind = 'progress' AND id = ?1");
   for (const std::string& job : what.progress) drop_progress.run(job);

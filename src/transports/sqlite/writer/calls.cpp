@@ -2,8 +2,10 @@
 
 #include <algorithm>
 #include <charconv>
+#include <deque>
 #include <utility>
 
+#include "codec/result_lines.hpp"
 #include "message/queue_names.hpp"
 #include "transports/join_notices.hpp"
 
@@ -43,6 +45,34 @@ failure wrong_cursor(const std::string& doing, const std::string& queue, const s
                                       "\" is not a cursor; pass one that an earlier page gave"};
 }
 
+bool has_value(const result_chunk& chunk) {
+  bool found = false;
+  if (is_record(chunk)) return found;
+  core::read_results(chunk.data, [&found](std::uint32_t, const job_result& job) {
+    found = found || (!job.result.empty() && job.result != "null");
+  });
+  return found;
+}
+
+/// Takes up to `count` items from the front.
+template <class T>
+std::vector<T> take(std::deque<T>& from, std::size_t count) {
+  const auto end = from.begin() + static_cast<std::ptrdiff_t>(count);
+  std::vector<T> taken(std::make_move_iterator(from.begin()), std::make_move_iterator(end));
+  from.erase(from.begin(), end);
+  return taken;
+}
+
+/// Removing jobs must free their space. So only what a parent waits for stays, and results that are much smaller than
+/// their message.
+void drop_traces(waiting_change& change) {
+  const bool is_small = change.seen.data.size() < 5 * kRowBytes;
+  const auto goes = [is_small](const result_chunk& r) {
+    return is_record(r) || (is_small && !is_group_reply(r.reply));
+  };
+  change.results.erase(std::remove_if(change.results.begin(), change.results.end(), goes), change.results.end());
+}
+
 }  // namespace
 
 or_failure<std::vector<queue_stats>> read_stats(store& db, const std::string& queue, const seat& here, unix_ms now) {
@@ -79,9 +109,29 @@ std::vector<result_chunk> read_results(store& db, const std::vector<std::string>
   return found;
 }
 
-void add_results(store& db, const std::vector<result_chunk>& results, unix_ms now) {
-  for (const result_chunk& r : results) db.add_result(r, now);
-  db.trim_results(now, std::max(kTrimAtOnce, 2 * results.size()));
+change_op adding_results(std::vector<result_chunk> results, transport::done then) {
+  settlement s;
+  s.results = std::move(results);
+  auto work = [s = std::move(s)](store& db, const seat&, unix_ms now) mutable -> or_failure<bool> {
+    if (!fit_to_disk(db, s, 0)) return no_room(db.path());
+    add_effects(db, s, 0, now);
+    return true;
+  };
+  return {call_for<bool>([then = std::move(then)](bool, const maybe_failure& why) { then(why); }, std::move(work))};
+}
+
+bool fit_to_disk(store& db, settlement& s, std::uint64_t freed) {
+  const auto needed = [&s] {
+    return bytes_to_store(s) + kRowBytes * (s.results.size() + s.records.size() + s.dead.size());
+  };
+  const disk_room& room = db.room(needed());
+  // An erasure finds values and steps by the arguments in their job's record.
+  if (!room.has_room_for_records() && (!s.gates || s.gates->finished.empty()) &&
+      std::none_of(s.results.begin(), s.results.end(), has_value)) {
+    s.records.clear();
+    s.results.erase(std::remove_if(s.results.begin(), s.results.end(), is_record), s.results.end());
+  }
+  return needed() <= freed + room.for_settlements();
 }
 
 void add_effects(store& db, const settlement& s, std::size_t first, unix_ms now) {
@@ -113,7 +163,7 @@ or_failure<std::vector<std::string>> take_over(store& db, const handed_jobs& job
   // These jobs are new to the file, so like a send they must leave the space that its own jobs need to end.
   std::size_t bytes = 0;
   for (const settlement& s : jobs.settlements) bytes += bytes_to_store(s);
-  if (2 * bytes > db.room()) return no_room(path);
+  if (2 * bytes > db.room(bytes).for_sends()) return no_room(path);
   for (const exchanged_value& note : jobs.notes) db.add_claim(note.key, note.value, now + note.ttl.count(), now);
   std::vector<message> notices;
   for (const settlement& s : jobs.settlements) {
@@ -129,6 +179,38 @@ std::vector<cancel_outcome> cancel_jobs(store& db, const std::vector<cancellatio
   outcomes.reserve(jobs.size());
   for (const cancellation& job : jobs) outcomes.push_back(db.cancel(job, now));
   return outcomes;
+}
+
+removal_op ending(std::vector<waiting_change> changes, transport::reply<std::vector<bool>> then) {
+  const auto made = std::make_shared<std::vector<bool>>();
+  const bool are_several = changes.size() > 1;
+  std::deque<waiting_change> left(std::make_move_iterator(changes.begin()), std::make_move_iterator(changes.end()));
+  auto step = [made, are_several, left = std::move(left)](store& db, unix_ms now) mutable -> removal_op::progress {
+    const disk_room room = db.room(kRowBytes * left.size());
+    std::vector<waiting_change> part = take(left, room.jobs_in_a_step(left.size()));
+    if (are_several ? room.is_nearly_full() : room.for_settlements() == 0) {
+      for (waiting_change& change : part) drop_traces(change);
+    }
+    for (const bool one : db.end_waiting(part, now)) made->push_back(one);
+    return {left.empty()};
+  };
+  return {std::move(step), [made, then = std::move(then)](std::uint64_t, const maybe_failure& why) {
+            then(why ? std::vector<bool>() : std::move(*made), why);
+          }};
+}
+
+removal_op erasing(erasure what, transport::done then) {
+  // Records come last, so that a search finds the jobs again after a failure.
+  std::deque<erasure::chunk> left;
+  for (erasure::chunk& chunk : std::exchange(what.chunks, {})) {
+    chunk.id.rfind(record_id({}), 0) == 0 ? left.push_back(std::move(chunk)) : left.push_front(std::move(chunk));
+  }
+  auto step = [what = std::move(what), left = std::move(left)](store& db, unix_ms) mutable -> removal_op::progress {
+    what.chunks = take(left, db.room(0).jobs_in_a_step(left.size()));
+    db.erase(std::exchange(what, {}));
+    return {left.empty()};
+  };
+  return {std::move(step), [then = std::move(then)](std::uint64_t, const maybe_failure& why) { then(why); }};
 }
 
 removal_op purging(const std::string& queue, transport::reply<std::uint64_t> then) {

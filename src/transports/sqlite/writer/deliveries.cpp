@@ -112,6 +112,8 @@ settle_outcome deliveries::settle_one(settlement& s) {
   const std::int64_t place = l.seq;
   const message* const in_place = message_in_place(s, subs_.at(h.sub).queue);
   const bool part = !s.final && !s.publish.empty();
+  const std::uint64_t freed = s.final || part ? static_cast<std::uint64_t>(l.bytes) + kRowBytes : 0;
+  if (!fit_to_disk(file_.db, s, freed)) return {settle_status::failed, no_room(file_.at.path).text};
   const bool ours = s.final ? file_.db.end(owner_.key(), l)
                     : part  ? file_.db.replace(owner_.key(), l, s.publish.front(), in_place != nullptr)
                             : file_.db.holds(owner_.key(), l);

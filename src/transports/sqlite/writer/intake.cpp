@@ -7,14 +7,7 @@
 namespace leveret::core::sqlite {
 
 bool intake::has_disk_for(std::uint64_t bytes) {
-  if (bytes < disk_room_) {
-    disk_room_ -= bytes;
-    published_bytes_ += bytes;
-    return true;
-  }
-  const std::uint64_t left = file_.db.room();
-  disk_room_ = left / 64;  // until the next check; other processes may write as much in that time
-  if (published_bytes_ + 2 * bytes > left) return false;
+  if (published_bytes_ + 2 * bytes >= file_.db.room(bytes + kRowBytes).for_sends()) return false;
   published_bytes_ += bytes;
   return true;
 }

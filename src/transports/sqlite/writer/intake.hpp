@@ -9,7 +9,6 @@ class intake {
  public:
   intake(open_file& file, const transport_limits& lim) : file_(file), limits_(lim) {}
 
-  void check_disk_again() noexcept { disk_room_ = 0; }
   void begin_transaction() noexcept { published_bytes_ = 0; }
   void step(publish_op& op);
   void step(change_gates_op& op);
@@ -19,7 +18,6 @@ class intake {
 
   open_file& file_;
   const transport_limits& limits_;
-  std::uint64_t disk_room_ = 0;        // bytes of new messages until the disk's free space is checked again
   std::uint64_t published_bytes_ = 0;  // by the running transaction
 };
 

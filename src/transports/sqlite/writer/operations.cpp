@@ -74,7 +74,8 @@ failure no_queue(const std::string& doing, const std::string& queue, const std::
 
 failure no_room(const std::string& path) {
   return {errc::storage, "cannot store it: the disk of " + path +
-                             " is full but for what ends jobs; free some space, or let workers go on"};
+                             " is full but for what ends jobs; free some space, let workers go on, or remove jobs with "
+                             "leveret purge or leveret jobs erase"};
 }
 
 failure closed_failure(const std::string& doing, const std::string& path) {

@@ -26,7 +26,9 @@ using or_failure = std::variant<T, failure>;
 template <class T, class Work>
 store_call call_for(transport::reply<T> then, Work work) {
   const auto found = std::make_shared<or_failure<T>>();
-  return {[found, work = std::move(work)](store& db, const seat& here, unix_ms now) { *found = work(db, here, now); },
+  return {[found, work = std::move(work)](store& db, const seat& here, unix_ms now) mutable {
+            *found = work(db, here, now);
+          },
           [found, then = std::move(then)](maybe_failure why) {
             if (!why && std::holds_alternative<failure>(*found)) why = std::get<failure>(*found);
             then(why ? T{} : std::get<T>(std::move(*found)), why);

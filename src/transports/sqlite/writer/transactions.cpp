@@ -16,6 +16,7 @@ constexpr std::chrono::milliseconds kTurnPatience{1000};
 constexpr std::chrono::milliseconds kSayLocked{50};
 constexpr std::chrono::milliseconds kSayAgain{200};
 constexpr std::chrono::seconds kTrimLook{5};
+constexpr std::chrono::minutes kWarnAgain{10};
 
 std::size_t bytes_of(const write_op& op) {
   if (const auto* gates = std::get_if<change_gates_op>(&op)) return gates->bytes;
@@ -53,7 +54,8 @@ bool transactions::run() {
 }
 
 void transactions::tick(steady::time_point now) {
-  intake_.check_disk_again();
+  file_.db.check_disk_again();
+  expire_ = expiry_.is_due(file_.events.wall(), owner_.key() != 0);
   if (now < next_trim_look_) return;
   next_trim_look_ = now + kTrimLook;
   trim_ = file_.db.results_to_trim(file_.events.wall());
@@ -77,7 +79,8 @@ bool transactions::is_needed() {
   if (!writes_.empty()) return true;
   if (file_.status.is_paused()) return false;
   if (file_.db.index().is_due()) return true;
-  return trim_ || trim_gates_ || held_.needs_transaction() || owner_.needs_transaction() || subs_.needs_transaction();
+  return trim_ || trim_gates_ || expire_ || held_.needs_transaction() || owner_.needs_transaction() ||
+         subs_.needs_transaction();
 }
 
 // With more to write, the transport needs a transaction anyway.
@@ -208,9 +211,21 @@ void transactions::run_steps() {
   if (trim_gates_ || file_.db.gates().were_changed()) trim_gates_ = file_.db.gates().trim(file_.events.wall());
   file_.db.index().step(bytes);
   owner_.step();
+  if (std::exchange(expire_, false)) expiry_.step(file_.events.wall(), file_.here.all_expect_removed_queues());
+  warn_of_disk();
   subs_.move_due();
   subs_.note_rings(file_.db.rings());
   if (!inbox_.closed()) subs_.lease_messages();
+}
+
+void transactions::warn_of_disk() {
+  if (!limits_.warn || steady::now() < next_warning_ || file_.db.room(0).has_room_for_records()) return;
+  next_warning_ = steady::now() + kWarnAgain;
+  file_.out.post([warn = limits_.warn, path = file_.at.path] {
+    warn("disk_nearly_full", "the disk of " + path +
+                                 " is nearly full, so jobs that return nothing are not listed after their end, and "
+                                 "sends may be refused; free some space");
+  });
 }
 
 void transactions::step(write_op& op) {
@@ -265,12 +280,13 @@ void transactions::rolled_back(const database_error& e) {
   subs_.rolled_back();
   // The failure may have come before any operation was chosen.
   if (in_transaction_ == 0) in_transaction_ = writes_.size();
-  // On a full disk, the caller tries settlements and releases once more.
+  // On a full disk, the caller tries settlements, releases and small changes once more.
   std::size_t kept = 0;
   for (std::size_t i = 0; i < in_transaction_; ++i) {
     write_op op = std::move(writes_[i]);
     const bool again =
-        e.disk_full() && (std::holds_alternative<settle_op>(op) || std::holds_alternative<release_op>(op));
+        e.disk_full() && (std::holds_alternative<settle_op>(op) || std::holds_alternative<release_op>(op) ||
+                          std::holds_alternative<change_op>(op));
     if (again) {
       writes_[kept++] = std::move(op);
     } else {

@@ -10,6 +10,7 @@
 #include <utility>
 
 #include "transports/result_cap.hpp"
+#include "transports/sqlite/store/expiry.hpp"
 #include "transports/sqlite/writer/deliveries.hpp"
 #include "transports/sqlite/writer/shared_commits.hpp"
 #include "transports/sqlite/writer/waiting_acks.hpp"
@@ -63,6 +64,7 @@ class transactions {
   /// and returns true.
   bool withdraw_offer(bool has_lock = false);
   void run_steps();
+  void warn_of_disk();
   void step(write_op& op);
   void committed();
   void rolled_back(const database_error& e);
@@ -80,6 +82,7 @@ class transactions {
   watchers& watchers_;
   const std::function<void()> while_locked_;
   intake intake_{file_, limits_};
+  expiry expiry_{file_.db};
   shared_commits shared_{file_};
   waiting_acks acks_{limits_, steady::now()};
 
@@ -90,7 +93,9 @@ class transactions {
   drop_warning drop_warning_;
   bool trim_ = false;
   bool trim_gates_ = false;
+  bool expire_ = false;
   steady::time_point next_trim_look_;
+  steady::time_point next_warning_;
 };
 
 }  // namespace leveret::core::sqlite
