@@ -63,7 +63,6 @@ _BY_REMEDY = {
     "use `leveret celery doctor`": "report upgrade",
     "see `leveret celery inspect --help`": "--list",
     "start Python, and import the app": "shell",
-    "let workers finish the jobs of the old broker": "migrate",
 }
 _QUESTIONS = ("active", "active_queues", "ping", "stats")
 _REMEDIES = {word: remedy for remedy, words in _BY_REMEDY.items() for word in words.split()}
@@ -471,3 +470,30 @@ def status(destination: str | None, as_json: bool) -> int:
 def inspect(question: str, destination: str | None, as_json: bool) -> int:
     """Show what workers have reported. Exits with 69 if none runs."""
     return _ask(question, destination, as_json=as_json, reply="\n        pong")
+
+
+@command.command(epilog="Example: leveret celery -A proj migrate redis://cache/0 postgresql://db/shop --dry-run")
+@click.argument("source")
+@click.argument("destination")
+@click.option("--back", is_flag=True, help="Return queued and scheduled single tasks from Leveret to Celery.")
+@click.option("--dry-run", is_flag=True, help="Move nothing, and name the jobs that would stay.")
+@click.option("-Q", "--queues", metavar="A,B", help="Only these queues. Default: all that can be found.")
+@click.option("--revoked", type=click.File("rb"), help="What `celery inspect revoked --json` has printed.")
+@click.option("--transport-options", type=json.loads, default="{}", metavar="JSON", help="Those of Celery's broker.")
+@click.option("-a", "--ack-messages", is_flag=True, hidden=True, expose_value=False)
+@click.option("-t", "--timeout", hidden=True, expose_value=False)
+@click.option("-n", "--limit", "-T", "--tasks", "some", hidden=True)
+@click.option("-F", "--forever", is_flag=True, hidden=True)
+@_common.as_json
+def migrate(**options: Any) -> int:
+    """Move waiting jobs from Celery's Redis or RabbitMQ to Leveret. Stop the workers of SOURCE first.
+
+    Exits with 1 if jobs have stayed.
+    """
+    from leveret.celery._migrate import run
+
+    if options["some"] or options["forever"]:
+        raise refusal("--limit, --tasks or --forever", remedy="choose queues with -Q, and repeat the command")
+    if type(options["transport_options"]) is not dict:
+        raise click.UsageError("--transport-options must be a JSON object.")
+    return run.migrate(lambda: _loaded("", {})[0], _names(options["queues"]), options)

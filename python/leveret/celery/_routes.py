@@ -11,7 +11,7 @@ from leveret.celery._imports import by_name
 from leveret.celery._refusals import refusal
 from leveret.celery.exceptions import QueueNotFound
 
-__all__ = ["declared_queues", "has_functions", "purged_queues", "routed"]
+__all__ = ["declared_queues", "has_functions", "purged_queues", "queue_for_key", "routed"]
 
 
 def _queue_name(queue: Any) -> str:
@@ -75,6 +75,13 @@ def _is_bound(queue: Any, key: str) -> bool:
     words = (getattr(queue, "routing_key", "") or _queue_name(queue)).split(".")
     pattern = "".join({"*": r"\.[^.]*", "#": r"(\..*)?"}.get(word) or re.escape(f".{word}") for word in words)
     return re.fullmatch(pattern, f".{key}") is not None
+
+
+def queue_for_key(conf: Any, key: str) -> str:
+    """Return the queue that gets the messages with a routing key."""
+    bound = [_queue_name(each) for each in conf.task_queues or () if _is_bound(each, key)]
+    bound += [conf.task_default_queue] if key == conf.task_default_routing_key else []
+    return bound[0] if bound and key not in bound else key
 
 
 def routed(app: Any, task: str, options: Mapping[str, Any], call: Any = None) -> dict[str, Any]:
