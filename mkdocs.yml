@@ -86,6 +86,7 @@ nav:
       - asyncio.md
       - notebooks.md
       - celery.md
+      - celery-migration.md
       - celery-own-api.md
       - other-programs.md
       - examples.md
