@@ -145,7 +145,7 @@ class Redis:
 
     def __init__(self, connection: Any, conf: Any, queues: list[str], *, only: bool) -> None:
         """Find the lists of the queues. Unless `only` these are wanted, also those of all that Celery has declared."""
-        self._conf, self._only = conf, only
+        self._conf = conf
         self._connection = connection
         self._channel = channel = connection.default_channel
         self._client = import_module("redis").Redis(connection_pool=channel.pool)  # kombu's prefixes only some commands
@@ -200,10 +200,6 @@ class Redis:
             read = {node: {each["name"] for each in queues} for reply in replies for node, queues in reply.items()}
             silent = ["a worker that does not answer"] * (len(replies) < listening)
             return [node for node, queues in read.items() if not queues.isdisjoint(self.queues)] + silent
-        with suppress(channel.ResponseError):  # hosted servers may lack the command
-            clients = [] if self._only or self._prefix else self._client.client_list()
-            database = str(channel.pool.connection_kwargs["db"])
-            return [each["addr"] for each in clients if (each["cmd"], each["db"]) == ("brpop", database)]
         return []
 
     def total(self) -> int:

@@ -99,6 +99,7 @@ def migrate(load: Callable[[], Any], chosen: list[str], options: dict[str, Any])
         raise ValueError("cannot migrate: SOURCE must be Celery's redis:// or amqp:// URL; for the way back add --back")
     revoked = _revoked(options["revoked"])
     os.environ["CELERY_BROKER_URL"] = url
+    os.environ.setdefault("LEVERET_PUBLISH_DEADLINE", "30")  # a killed run holds its ids for longer than `delay` waits
     app = load()
     url = _common.shared_url(app.broker.url())
     if app.broker.find_site is not None:  # a site may name its broker in LEVERET, and then cannot have both
