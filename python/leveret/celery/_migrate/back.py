@@ -135,6 +135,8 @@ class Back:
             try:
                 self._publish(batch[place], shown_id(job), line)
                 moved.append(job)
+                if states and not client.abilities().shows_waiting_jobs:  # RabbitMQ or its store may have a copy
+                    self._cancelled[job] = _core.wall_clock()
                 self._report.count(queue, "moved")
             except (TypeError, ValueError) as error:
                 done[place] = False
