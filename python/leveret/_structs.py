@@ -10,23 +10,6 @@ from typing import TYPE_CHECKING, NamedTuple, TypedDict
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-__all__ = [
-    "Abilities",
-    "BrowsedMessage",
-    "CommandOptions",
-    "FileState",
-    "Gate",
-    "Holder",
-    "PluginTask",
-    "QueueCounts",
-    "Recovered",
-    "SendAnswer",
-    "SentMany",
-    "Server",
-    "WorkerOptions",
-    "WorkerSummary",
-]
-
 
 class WorkerOptions(NamedTuple):
     """The options of any worker. `src/worker/worker.hpp` explains them."""

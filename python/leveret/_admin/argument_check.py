@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 
     from leveret._types.arguments import JobLine, Parameter
 
-__all__ = ["ArgumentCheck"]
-
 
 class ArgumentCheck:
     """The check for one task."""

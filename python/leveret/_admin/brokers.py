@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from leveret._core import Client
 
-__all__ = ["file_of", "is_in_process", "kind_of", "store_outage"]
-
 _KINDS = {
     **dict.fromkeys(("amqp", "amqps"), "rabbitmq"),
     **dict.fromkeys(("postgres", "postgis", "pgsql", "psql", "timescale", "timescalegis"), "postgresql"),

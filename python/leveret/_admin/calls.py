@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
     from leveret._admin.jobs import Job
 
-__all__ = ["contains", "is_meant", "is_named", "may_contain", "named", "parameters_of", "part_of"]
-
 _NAMED = re.compile(r"\s*(\w+)\s*=\s*(\S.*?)\s*")
 _BREAK = r"[^a-z0-9.@-]"
 """What JSON may write in several ways, or a store may take for a pattern."""

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import re
 
-__all__ = ["VARIES", "cause_of"]
-
 VARIES = "#"
 """Stands for a number or an id in a cause."""
 

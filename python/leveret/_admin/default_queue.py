@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from leveret._jobs.job import Job
     from leveret._tasks.registry import AnyApp
 
-__all__ = ["DEFAULT_QUEUE", "queues_by_task", "send_by_name"]
-
 DEFAULT_QUEUE = "native"
 
 _checked: weakref.WeakSet[AnyApp] = weakref.WeakSet()

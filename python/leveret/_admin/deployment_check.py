@@ -36,8 +36,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._tasks.registry import AnyApp
 
-__all__ = ["DeploymentCheck", "Problem", "Report"]
-
 _PAGE = 1000
 """Messages of one question to the broker, and jobs of one."""
 _STATES = ("parked", "scheduled", "queued", "running")

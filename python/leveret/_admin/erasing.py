@@ -27,8 +27,6 @@ if TYPE_CHECKING:
 
     from leveret._core import ActionProgress, Client
 
-__all__ = ["Chosen", "Erased", "Erasures", "choose", "erase", "erase_for_app", "forget", "without_trace"]
-
 _FACT = "erased"
 _NAMED = 5
 """Ids in an error."""

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from leveret._admin.jobs import Job
     from leveret._core import Client, JobView
 
-__all__ = ["Record", "jobs_of", "record_pages", "recorded_jobs"]
-
 _AT_ONCE = 100
 """Messages whose results are fetched together."""
 _NUMBERED = re.compile(r"(?:[0-9]{1,18}(?:\.[0-9]{1,18})?)?")

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 
     from leveret._admin.jobs import Job, Message
 
-__all__ = ["Filter", "filter_of_arguments", "undecided_text"]
-
 _FRAME = re.compile(r'^(  File ".*)(?:\n    .*)+', re.MULTILINE)
 """A frame of a Python traceback, and the source lines below it."""
 _SHOWN = 3

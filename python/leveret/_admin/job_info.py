@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._types.arguments import Parameter
 
-__all__ = ["FailedAttempt", "JobInfo", "job_info", "job_infos"]
-
 
 class FailedAttempt(NamedTuple):
     """An attempt that failed, as `JobInfo.attempts` lists it."""

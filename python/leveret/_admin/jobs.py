@@ -19,25 +19,6 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
-__all__ = [
-    "NEVER",
-    "NEWEST",
-    "RECORDS",
-    "STATES",
-    "Attempt",
-    "DeadJob",
-    "Job",
-    "Message",
-    "Outcome",
-    "browse",
-    "for_people",
-    "job_of",
-    "messages",
-    "page_for_all",
-    "records",
-    "sent",
-]
-
 STATES = {"queued": "ready", "scheduled": "delayed", "parked": "parked", "running": "running", "dead": "dead"}
 """The states of jobs, each with the broker's name for it."""
 NEVER = 253_402_300_799_000

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
-__all__ = ["Learned", "learned_by"]
-
 _MOST_BYTES = 32 << 20
 _OF_A_VALUE = 1000
 _OF_A_REQUEST = 30_000

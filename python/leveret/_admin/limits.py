@@ -14,20 +14,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._structs import Gate
 
-__all__ = [
-    "LIMIT",
-    "Key",
-    "LeftOut",
-    "LimitInfo",
-    "Permit",
-    "all_limits",
-    "find_limits",
-    "key_at",
-    "keys",
-    "longest_waits",
-    "span",
-]
-
 LIMIT = "limit "
 """The names of the gates of limits begin with this."""
 

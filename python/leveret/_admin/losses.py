@@ -13,8 +13,6 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
-__all__ = ["lost_dead_jobs"]
-
 _LOST = "dead-lost/"
 _TOLD_FOR = 7 * 86_400
 """Seconds after the last loss."""

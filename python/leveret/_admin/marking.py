@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
-__all__ = ["mark_done", "result_from_json"]
-
 
 def mark_done(client: Client, id_: object, result: object, tasks: Mapping[str, Any]) -> None:
     """Do what `App.mark_done` describes, with the app's tasks."""

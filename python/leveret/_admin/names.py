@@ -8,23 +8,6 @@ from __future__ import annotations
 
 import re
 
-__all__ = [
-    "as_reported",
-    "dead_queue",
-    "is_notice",
-    "is_ordered",
-    "is_side_queue",
-    "is_suspects",
-    "large_queue",
-    "main_queue",
-    "ordered_queue",
-    "permit_queue",
-    "priority_queue",
-    "suspects_queue",
-    "without_large",
-    "without_suspects",
-]
-
 _PART = re.compile(r"\.(?:shard\.\d+|ordered\.(?:\d+|\*)|priority\.(?:high|low)|with-permit|suspects)$")
 _ORDERED = re.compile(r"\.ordered\.\d+$")
 _LARGE = ".over-1mib"

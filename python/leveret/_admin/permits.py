@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from leveret._admin.limits import LimitInfo, Permit
     from leveret._core import Client
 
-__all__ = ["is_lost", "permits", "release", "uses_gates"]
-
 _ALL = 1_000_000_000
 """No limit has more permits."""
 _REPORTED = 15_000

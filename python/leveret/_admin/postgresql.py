@@ -12,8 +12,6 @@ from leveret._base.errors import Error, PublishRefused, Unsupported
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-__all__ = ["PARTS", "Database", "database_of", "literal"]
-
 PARTS = {"reader": "v1_hello", "sender": "v1_publish", "worker": "v1_round"}
 """What a role can be allowed to be, each with a function that the parts before it may not call."""
 

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
-__all__ = ["Purged", "purge", "purge_dead", "reset"]
-
 
 class Purged(NamedTuple):
     """How much a purge has deleted."""

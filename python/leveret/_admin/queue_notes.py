@@ -15,8 +15,6 @@ from leveret._base.errors import Error
 if TYPE_CHECKING:
     from leveret._core import Client
 
-__all__ = ["ALL_ORDERED", "DECLARED", "Notes", "notes_of"]
-
 DECLARED = "declared/"
 """`kDeclaredFact` of src/worker/pauses.hpp."""
 ALL_ORDERED = ".ordered.*"

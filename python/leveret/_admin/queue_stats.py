@@ -13,8 +13,6 @@ if TYPE_CHECKING:
 
     from leveret._admin.workers import WorkerReport
 
-__all__ = ["QueueStats", "with_held_jobs"]
-
 
 @dataclass(frozen=True)
 class QueueStats:

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from leveret._tasks.current_job import CurrentJob
     from leveret._tasks.publishing import Connected
 
-__all__ = ["note_start"]
-
 _log = logging.getLogger("leveret.worker")
 
 

@@ -10,8 +10,6 @@ from leveret._base.errors import Unsupported
 if TYPE_CHECKING:
     from leveret._core import Client
 
-__all__ = ["ResultCap", "read_cap", "set_cap"]
-
 _CAP = "cap on results"
 _DROPPED = "dropped results"
 _DEFAULT = 1 << 30

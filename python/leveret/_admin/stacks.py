@@ -20,8 +20,6 @@ from leveret._jobs.states import FINISHED
 if TYPE_CHECKING:
     from leveret._core import Client
 
-__all__ = ["PATIENCE", "Stack", "find_stack"]
-
 PATIENCE = 10.0
 """Seconds to wait for an answer. A worker reads the request within half a second, and waits 2 s for its handler."""
 

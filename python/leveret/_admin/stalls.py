@@ -10,8 +10,6 @@ if TYPE_CHECKING:
     from leveret._admin.queues import Queue
     from leveret._admin.workers import WorkerReport
 
-__all__ = ["Stalls"]
-
 _LONGEST_GAP = 180.0
 """Seconds between two looks beyond which a worker may have come and gone unseen."""
 

@@ -21,24 +21,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._structs import Gate
 
-__all__ = [
-    "Child",
-    "Children",
-    "Group",
-    "KeptStep",
-    "Steps",
-    "StepsGate",
-    "awaited",
-    "children_of",
-    "dead_children",
-    "group_at",
-    "name_of_wait",
-    "parent_of",
-    "steps_gate",
-    "steps_of",
-    "unfinished_child",
-]
-
 _BATCH = 200
 _MOST_SEARCHED = 5000
 _MOST_BYTES = 16 << 20

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from leveret._admin.search import Filter
     from leveret._core import Client
 
-__all__ = ["Unfinished", "unfinished_jobs"]
-
 _PAGE = 1000
 """Messages that are read, and jobs that are looked up, in one step."""
 _STORED_AS = {"queued": ("scheduled", "queued", "running")}

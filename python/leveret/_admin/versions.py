@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from leveret._admin.jobs import Job
     from leveret._core import Client
 
-__all__ = ["highest_versions", "of_version", "returned_until", "versions_at"]
-
 
 def highest_versions(client: Client) -> dict[str, int]:
     """Return for each task the highest version with which a job has begun, if that is above 1."""

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from leveret._admin.unfinished import Unfinished
     from leveret._core import Client
 
-__all__ = ["Matches", "cancel_matching", "count_matching", "delayed_message", "run_now"]
-
 _PAGE = 1000
 """The most jobs that are cancelled, and groups that are read, in one step."""
 _SENT_IN = re.compile(rb'\{"line":1,"count":0,"state":"replayed","message":"([^"]+)"')

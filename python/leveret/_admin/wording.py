@@ -2,8 +2,6 @@
 
 from collections.abc import Sequence
 
-__all__ = ["counted", "first_of", "joined", "shortened"]
-
 
 def counted(number: int, noun: str) -> str:
     """Return "1 job", or "1,000 jobs"."""

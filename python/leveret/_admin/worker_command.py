@@ -7,8 +7,6 @@ from pathlib import Path
 
 from leveret._base import config
 
-__all__ = ["worker_command"]
-
 
 def worker_command(*options: str) -> str:
     """Return the command with these options. It has a placeholder if nothing says what the app is called."""

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
-__all__ = ["HeldJobs", "ReportedJob", "WorkerReport", "busy_readers", "reported_job", "reports", "workers"]
-
 
 class ReportedJob(msgspec.Struct, frozen=True):
     """A job that a worker runs."""

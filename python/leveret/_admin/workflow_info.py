@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from leveret._admin.steps import KeptStep
     from leveret._core import Client
 
-__all__ = ["ChildInfo", "StepInfo", "WorkflowInfo", "workflow_info"]
-
 _PAGE = 1000
 
 

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
     from typing import TypeAlias
 
-__all__ = ["Entered", "GetLoop", "awaited", "callers_loop", "loop_for_sending"]
-
 GetLoop: TypeAlias = "Callable[[], asyncio.AbstractEventLoop]"
 """Returns an event loop, and starts it first if necessary."""
 

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
     from contextlib import AbstractContextManager
 
-__all__ = ["care", "cared_for", "is_set_up"]
-
 _log = logging.getLogger("leveret.worker")
 
 

@@ -10,8 +10,6 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["Driver", "State", "UnusableError", "callers_connection", "driver_class", "sqlstate_of"]
-
 State: TypeAlias = Literal["open", "idle", "autocommit", "failed", "closed", "foreign"]
 """Of a connection's transaction. `idle`: the next statement begins one. `foreign`: the database is not PostgreSQL."""
 

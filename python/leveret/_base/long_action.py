@@ -14,8 +14,6 @@ from leveret import _core
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-__all__ = ["LongAction", "logged"]
-
 T = TypeVar("T")
 
 _FIRST_PAGE, _LARGEST_PAGE = 16, 5000

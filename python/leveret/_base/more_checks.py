@@ -7,7 +7,5 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["more_checks"]
-
 more_checks: dict[str, Callable[[], tuple[str, str]]] = {}
 """By name. Each returns `ok` or `warning` and what it found, or raises ValueError or an error of Leveret's."""

@@ -6,8 +6,6 @@ import re
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from zoneinfo import ZoneInfo
 
-__all__ = ["time_of"]
-
 # Not `datetime.fromisoformat`: it reads 09.30 as 09:00:00.30, and an offset behind a date as the time of day.
 _TIME = re.compile(
     r"""

@@ -9,8 +9,6 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
 
-__all__ = ["worker_loops"]
-
 worker_loops: list[tuple[object, Callable[[], asyncio.AbstractEventLoop]]] = []
 """The apps that workers of this process run, with the loops of their coroutines."""
 os.register_at_fork(after_in_child=worker_loops.clear)

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
     from leveret._types.arguments import Parameter
 
-__all__ = ["checking", "described_batch", "for_call", "parameters_of_call"]
-
 
 def described_batch(function: Callable[..., Any]) -> dict[str, Any]:
     """Return the member of a task's signature that `src/handlers/task_batch.hpp` reads. Empty for other tasks."""

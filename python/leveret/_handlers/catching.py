@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 
     from leveret._workflows.steps import Steps
 
-__all__ = ["catching"]
-
 
 def catching(function: Callable[..., Any], *, is_async: bool) -> Callable[..., Any]:
     """Return a function that calls a handler with its middleware, unless its job must wait or end first."""

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     import asyncio
     from types import FrameType
 
-__all__ = ["stack_of"]
-
 _OUTSIDE = (f"{Path(__file__).parent.parent}/", "<frozen runpy>")
 """How the files begin whose frames call a handler."""
 

@@ -12,8 +12,6 @@ from leveret._tasks.task import Task
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
-__all__ = ["unfit_children"]
-
 
 def _calls(tree: ast.AST, methods: Collection[str]) -> Iterator[tuple[ast.Call, ast.expr]]:
     """Yield the calls of some methods, each with its object."""

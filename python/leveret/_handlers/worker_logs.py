@@ -14,8 +14,6 @@ from leveret._base.job_ids import shown_id
 if TYPE_CHECKING:
     from leveret import _core
 
-__all__ = ["LogPump", "give_way", "handlers_of"]
-
 _NUMBERS = (logging.DEBUG, logging.INFO, logging.WARNING, logging.ERROR)
 """Levels by their numbers in the C++ core."""
 

@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._jobs.steps_format import Step
 
-__all__ = ["Answer"]
-
 
 class Answer:
     """One value on its way to a job. While `counts` is None, store `data` under `key`, and call `note`."""

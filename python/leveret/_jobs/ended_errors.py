@@ -11,8 +11,6 @@ from leveret._base.job_ids import made_at
 if TYPE_CHECKING:
     from leveret._core import Client, JobView
 
-__all__ = ["EndedError", "ended_errors"]
-
 
 class EndedError(msgspec.Struct):
     """The head of such a record."""

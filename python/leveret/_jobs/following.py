@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from leveret._jobs.outcomes import Outcomes
     from leveret._structs import Gate
 
-__all__ = ["Seen", "follow", "follow_async"]
-
 _PER_SECOND = 20
 """Queries. The pause after a round follows from it."""
 _OF_STATES = 6

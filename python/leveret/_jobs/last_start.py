@@ -9,8 +9,6 @@ import msgspec
 
 from leveret._base.job_ids import made_at
 
-__all__ = ["last_start"]
-
 
 class _Attempt(msgspec.Struct):
     time: datetime

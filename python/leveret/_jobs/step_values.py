@@ -24,8 +24,6 @@ from leveret._types.type_tags import read_packed, restore
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["LARGEST_VALUE", "Codec", "codec_of", "returned_by"]
-
 LARGEST_VALUE = 64 << 20
 """The most bytes of a value as JSON, with its type."""
 _FRAME = len(b'{"result":}')

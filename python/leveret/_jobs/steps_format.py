@@ -40,41 +40,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._structs import Gate
 
-__all__ = [
-    "AFTER_TIMEOUTS",
-    "BEFORE_UNDO",
-    "CATCHES",
-    "CAUGHT",
-    "CAUSE",
-    "CUT",
-    "ENDED",
-    "FAILED",
-    "PASSED",
-    "REFUSED",
-    "RESULT",
-    "RETURNED",
-    "SPARED",
-    "STEP",
-    "TIMEOUT",
-    "UNDOES",
-    "UNTIL",
-    "VERSION",
-    "VERSIONS",
-    "WAIT",
-    "WAKE_UP",
-    "WOKEN",
-    "Kind",
-    "SentChildren",
-    "Step",
-    "check_name",
-    "entries",
-    "first_told",
-    "keys_beside",
-    "last_gates",
-    "read_step",
-    "sent_children",
-]
-
 STEP = "step "
 FAILED = "failed "
 UNTIL = "until "

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._jobs.outcomes import Outcomes
 
-__all__ = ["ended_children", "tell", "tell_async", "tell_typed"]
-
 
 class _Since(msgspec.Struct):
     """The fields of a job's line that src/codec/id_since.hpp describes."""

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._jobs.answers import Answer
 
-__all__ = ["TransactionTell"]
-
 _STATES: dict[str, State] = {"25P02": "failed", "3F000": "foreign"}
 """By PostgreSQL's codes of errors."""
 _NO_FUNCTION = "42883"

@@ -11,8 +11,6 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
-__all__ = ["Uncommitted"]
-
 
 class Uncommitted:
     """The transactions of one send. The broker is asked, because the application's connection has moved on."""

@@ -24,8 +24,6 @@ from leveret._types.decoding import UNIONS
 from leveret._types.objects import MOST_CLASSES, is_model, is_object
 from leveret._types.signature import is_hashable
 
-__all__ = ["described", "may_fit", "schema_of"]
-
 _PLAIN = {name_of(each): each for each in (int, float, bytes, datetime, time, timedelta, Decimal, Path)}
 """Classes that every program has, and of which a schema says too little."""
 _TYPES: dict[Any, Any] = {

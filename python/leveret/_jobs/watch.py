@@ -11,8 +11,6 @@ if TYPE_CHECKING:
     from leveret._jobs.connection import Connection
     from leveret._jobs.result_chunks import Row
 
-__all__ = ["Watch"]
-
 
 class _Outcomes(Protocol):
     """What this module needs of `outcomes.Outcomes`."""

@@ -17,8 +17,6 @@ from leveret._types.encoding import to_builtins
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["described_value"]
-
 _WITHOUT_FIELDS = (str, bytes, int, float, Decimal, UUID)
 
 

@@ -10,8 +10,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from datetime import timedelta
 
-__all__ = ["Limit", "at_most", "checked_limits", "described_limits"]
-
 # As in src/handlers/task_limit.cpp.
 _MOST_JOBS = 1_000_000_000
 _LONGEST_DAYS = 366

@@ -20,20 +20,6 @@ if TYPE_CHECKING:
     from datetime import datetime, timedelta
     from uuid import UUID
 
-__all__ = [
-    "CHECKS",
-    "CommonSettings",
-    "DefaultSettings",
-    "Priority",
-    "SendOptions",
-    "Transaction",
-    "UniqueUntil",
-    "check_id",
-    "check_names",
-    "checked",
-    "stored_id",
-]
-
 Priority: TypeAlias = Literal["high", "normal", "low"]
 """Which of the waiting jobs workers take first."""
 UniqueUntil: TypeAlias = Literal["start", "end"]

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
 
     from leveret.app import App
 
-__all__ = ["Report", "Reporter", "SettingsChanged", "load_apps"]
-
 _URL = KEYS["url"].variable
 _STOPPED = b"{}\n"
 """No settings, and a mark that stays if another child writes `{}`."""

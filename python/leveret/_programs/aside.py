@@ -24,8 +24,6 @@ from leveret.logs import LEVELS
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-__all__ = ["Aside"]
-
 _RESERVED = 32
 """Numbers of descriptors that the fork keeps free for the worker's, which are about ten."""
 _FIRST_NOTE, _LONG_LOAD = 5, 30

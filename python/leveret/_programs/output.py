@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
     from leveret._core import SiteLog
 
-__all__ = ["OWN_HANDLER", "passing_on", "print_entry", "print_failure", "set_up_log"]
-
 OWN_HANDLER = "leveret worker"
 """The name of the handler that `set_up_log` gives the root logger."""
 

@@ -26,8 +26,6 @@ from leveret._jobs.connection import close_all, disconnect_all
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["exit_quickly", "fork_children", "in_child", "when_forked"]
-
 when_forked: list[Callable[[], object]] = []
 """Called in the template, once, after it has forked its first process."""
 in_child: list[Callable[[int], None]] = []

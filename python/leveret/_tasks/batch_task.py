@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
     from leveret._tasks.declare import TaskSettings
 
-__all__ = ["BatchDecorator", "BatchTask", "batch_task", "batch_task_of_app"]
-
 T = TypeVar("T")
 R = TypeVar("R")
 

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from leveret._tasks.publishing import Connected, SendingConnection
     from leveret._types.signature import Compiled
 
-__all__ = ["Spec", "spec_of"]
-
 
 class _Route(NamedTuple):
     """What each send of a task needs."""

@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     Made: TypeAlias = tuple[str, list[str], list[tuple[str, int]], list[int]]
     """The fields of a `_Query` behind its jobs."""
 
-__all__ = ["TransactionSend", "in_tests", "in_transaction", "in_transaction_async", "send_on_commit"]
-
 _QUERY_BYTES = 2 << 20
 """`send_many` runs a query for this many bytes of jobs, so that it needs little memory."""
 _MISSING = {"3F000", "42883"}

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 
     from leveret._base.drivers import Driver
 
-__all__ = ["on_commit"]
-
 
 def on_commit(driver: Driver, then: Callable[[], None], *, runs_jobs: bool) -> Any:
     """Have a function called. Returns what the caller must await first, or None.

@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from leveret._testing.sent import Sent
     from leveret._workflows.waiting import Wait
 
-__all__ = ["MOST_RETRIES", "Runs"]
-
 T = TypeVar("T")
 
 MOST_RETRIES = 10_000

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
     from leveret._tasks.registry import AnyApp
 
-__all__ = ["Message", "Sent", "level_of_caller"]
-
 
 class Message(NamedTuple):
     """A message as the connection has recorded it."""

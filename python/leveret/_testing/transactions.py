@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from leveret._tasks.spec import Spec
     from leveret._tasks.transactions import Made
 
-__all__ = ["knowing_transactions"]
-
 
 @contextmanager
 def knowing_transactions(connection: Connection) -> Generator[None]:

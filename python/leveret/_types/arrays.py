@@ -23,8 +23,6 @@ from leveret._types.packed import KEY, as_lists, is_packed
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["WORDS", "as_declared", "build", "has_dtype_of", "is_numpy", "needs_type", "numpy", "plain", "type_of"]
-
 _FEW = 16
 """An array with no more elements is never packed."""
 _MOST_BYTES = 256 << 20

@@ -10,8 +10,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["Batching", "batching_of", "hints_of_one", "with_batching"]
-
 _MARK = "_leveret_batch"
 
 

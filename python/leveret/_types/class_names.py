@@ -10,8 +10,6 @@ from typing import Any
 
 from leveret._types.objects import MOST_CLASSES, is_object, origin_of
 
-__all__ = ["find_class", "find_subclass", "is_findable", "is_namesake", "name_of", "unfound"]
-
 
 @functools.lru_cache(MOST_CLASSES)
 def name_of(kind: Any) -> str:

@@ -34,8 +34,6 @@ from leveret._types.type_tags import as_object, restore
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["Describer", "describer_of"]
-
 _MISSING: Any = object()
 _TOO_DEEP = "it is nested too deeply for its types; send a flatter value"
 _has_words = re.compile(rb'"(?:NaN|-?Infinity|leveret\.array)"').search

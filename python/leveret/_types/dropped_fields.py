@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
     from leveret._types.shapes import Shape
 
-__all__ = ["name_dropped", "name_dropped_of_step", "quick_check"]
-
 _log = logging.getLogger("leveret.worker")
 
 

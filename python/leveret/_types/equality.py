@@ -24,8 +24,6 @@ from leveret._types.objects import (
     stand_in_of,
 )
 
-__all__ = ["changed_field", "is_same"]
-
 _SCALARS = {str, int, bool, type(None)}
 _NUMBERS = {int, float, decimal.Decimal}
 _BASES = {str, int, float, list, tuple, dict, set, frozenset}

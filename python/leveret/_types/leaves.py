@@ -19,8 +19,6 @@ from leveret._types.decoding import decode_hook
 from leveret._types.encoding import TEXT_MODULES, is_text, unescaped
 from leveret._types.objects import Real, class_of, time_class
 
-__all__ = ["NAMES", "built", "leaf_type"]
-
 NAMES: dict[type, str] = {
     Real.date: "date",
     dt.timedelta: "timedelta",

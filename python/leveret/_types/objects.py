@@ -19,26 +19,6 @@ from leveret._types.annotations import field_hints_of
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-__all__ = [
-    "MOST_CLASSES",
-    "Field",
-    "Real",
-    "attributes",
-    "class_of",
-    "fields",
-    "has_own_code",
-    "is_model",
-    "is_object",
-    "is_typed_dict",
-    "new_tuple",
-    "origin_of",
-    "parts_of",
-    "stand_in_of",
-    "time_class",
-    "unchecked",
-    "with_attributes",
-]
-
 MOST_CLASSES = 8192
 """The size of the caches of facts about classes. With more classes, facts are found again."""
 _CODE_IN_SCHEMA = re.compile(r"'function-|'post_init': (True|')|'custom_init': True")

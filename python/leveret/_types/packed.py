@@ -6,8 +6,6 @@ from typing import Any
 
 import msgspec
 
-__all__ = ["KEY", "as_lists", "has_packed", "is_packed", "with_numbers"]
-
 KEY = "leveret.array"
 _START = b'{"leveret.array":"'
 _SHORTEST = 64 << 10

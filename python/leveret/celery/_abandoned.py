@@ -20,8 +20,6 @@ from leveret.celery._values import decoded
 if TYPE_CHECKING:
     from leveret.celery._trees import Node
 
-__all__ = ["Abandoned"]
-
 
 class Abandoned(leveret.Middleware):
     """The middleware of walking jobs."""

@@ -36,8 +36,6 @@ if TYPE_CHECKING:
 
     from leveret._admin.jobs import Job
 
-__all__ = ["KEEP_DEAD", "Broker", "lifespan_around", "refusal_of_steps"]
-
 KEEP_DEAD = timedelta(days=30)
 _AT_ONCE = 1000
 _AFTER_REPORT, _REPORTED_JOBS = 10, 100

@@ -34,8 +34,6 @@ from leveret.errors import Error, Unsupported
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
-__all__ = ["command"]
-
 _LEVELS = {
     **{level: level for level in ("debug", "info", "warning", "error")},
     "critical": "error",

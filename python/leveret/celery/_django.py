@@ -31,8 +31,6 @@ if TYPE_CHECKING:
 
     from leveret.django._site import SiteApp
 
-__all__ = ["import_views", "installed_apps", "set_up", "turn_on"]
-
 _owners: list[Any] = []
 """The Celery app whose tasks the site's app has. Later ones of the process get an app of their own."""
 

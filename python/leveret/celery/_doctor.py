@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
     from types import CodeType
 
-__all__ = ["examine_app", "statement"]
-
 _WITH_SENTENCES = (CeleryError, Error, ImportError, ValueError)
 
 

@@ -13,20 +13,6 @@ import leveret
 from leveret.celery import exceptions, states
 from leveret.celery._values import arrived, decoded, encoded, sendable
 
-__all__ = [
-    "NOTE",
-    "Again",
-    "End",
-    "ExceptionInfo",
-    "end_of",
-    "end_of_attempt",
-    "end_of_meta",
-    "end_of_value",
-    "marker",
-    "note_arguments",
-    "revoked",
-]
-
 _MARK = "leveret.celery.end"
 """The key of a result that says how a job has ended in Celery's words, if Leveret's state does not."""
 NOTE = "Arguments: "

@@ -23,23 +23,6 @@ if TYPE_CHECKING:
 
     from leveret.celery._trees import Node
 
-__all__ = [
-    "PASSING",
-    "SKIP",
-    "WALK",
-    "WALK_PACKED",
-    "Launch",
-    "arguments",
-    "call_errbacks",
-    "is_plain",
-    "is_revoked",
-    "launch",
-    "prepare",
-    "run_eagerly",
-    "sent_errbacks",
-    "walking",
-]
-
 WALK = "leveret.celery.walk"
 WALK_PACKED = "leveret.celery.walk_packed"
 """The same task for trees with the keys of `_packing`. Workers of earlier releases would not read those."""

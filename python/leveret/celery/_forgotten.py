@@ -8,8 +8,6 @@ from typing import Any
 
 from leveret.celery import _original, _sentry, signals
 
-__all__ = ["forgotten_tasks", "other_integrations"]
-
 _LIBRARIES = {
     "celery_progress.views": "it finds no job; write a view that returns Progress(app.AsyncResult(id)).get_info()",
     "health_check.contrib.celery": "Ping finds no worker unless you give it your app as its option `app`",

@@ -6,8 +6,6 @@ from importlib import import_module
 from operator import attrgetter
 from typing import Any
 
-__all__ = ["by_name", "import_if_there"]
-
 
 def by_name(given: Any) -> Any:
     """Return what `module`, `module:name` or `module.name` names. Anything but a text is returned as it is."""

@@ -30,8 +30,6 @@ from leveret.logs import JobFilter, JsonFormatter
 if TYPE_CHECKING:
     import leveret
 
-__all__ = ["POOLS", "VARIABLE", "find_app", "import_tasks", "load", "pool_of", "shut_down", "wait_for_broker"]
-
 VARIABLE = "_LEVERET_CELERY"
 """The environment variable in which the command tells its processes what it was given, as JSON."""
 POOLS = {"prefork": "prefork", "processes": "prefork", "solo": "solo", "threads": "threads"}

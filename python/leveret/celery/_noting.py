@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from contextvars import ContextVar
 
-__all__ = ["doctor_goes_on", "noted"]
-
 noted: ContextVar[list[Exception] | None] = ContextVar("leveret.celery.noted", default=None)
 """While `doctor` loads an application: the errors so far."""
 

@@ -8,8 +8,6 @@ from typing import Any, TypeVar
 
 from leveret.celery._refusals import refusal
 
-__all__ = ["based_on", "exception_class", "is_a", "loaded", "module_of", "receivers"]
-
 T = TypeVar("T")
 
 _LEFT_OUT = ("celery.", "opentelemetry.")

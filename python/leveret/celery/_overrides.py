@@ -17,8 +17,6 @@ from leveret.celery.schedules import crontab, schedule
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["UNCALLED", "complaint", "loaded_overrides"]
-
 _OF_SCHEDULES = "is_due maybe_make_aware now remaining_estimate to_local tz utc_enabled"
 UNCALLED: dict[type, str] = {
     Task: "AsyncResult _get_app _get_exec_options _get_request add_around add_to_chord add_trail annotate bind "

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
 
     from leveret.celery._trees import Node
 
-__all__ = ["is_packed", "large_groups", "packed", "queues", "split", "unpacked"]
-
 _NAMES_A_CLASS = re.compile(r'\["(class|enum)",')
 _BRANCHES = ("chain", "group", "links", "errbacks")
 _LARGEST_TREE = 900_000

@@ -19,8 +19,6 @@ from leveret.celery.schedules import crontab, maybe_schedule
 if TYPE_CHECKING:
     import leveret
 
-__all__ = ["copy_to_table", "declare", "entries_for_table", "is_scheduler", "uses_table", "zone_of"]
-
 _OWN = {"celery.beat.PersistentScheduler", "celery.beat.Scheduler"}
 _OF_TABLE = {"django", "django_celery_beat.schedulers.DatabaseScheduler"}
 _declared: WeakSet[leveret.App] = WeakSet()

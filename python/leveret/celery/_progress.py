@@ -14,8 +14,6 @@ from leveret.celery._failures import End, end_of_value, marker
 if TYPE_CHECKING:
     import leveret
 
-__all__ = ["Report", "read", "reports", "say_without_record"]
-
 _LARGEST_STATE = 1 << 20
 _TOLD = "leveret.celery "
 """The start of a progress text with which a job says that it has started or is retried, if it has no record."""

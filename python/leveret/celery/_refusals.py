@@ -10,8 +10,6 @@ from leveret.errors import Unsupported
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["ATTRIBUTES", "REMEDIES", "MissingModules", "Refusing", "missing_in", "refusal"]
-
 _MANUAL = 'see "Moving from Celery" in the manual for what leveret.celery has'
 _BY_REMEDY = {
     "arguments travel as JSON, which keeps dataclasses, paths and dates; leave the serializer out": (

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     import leveret
     from leveret.celery._trees import Node
 
-__all__ = ["Rehearsal"]
-
 
 @contextmanager
 def _warning(about: str = "") -> Generator[None]:

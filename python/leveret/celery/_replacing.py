@@ -13,8 +13,6 @@ from leveret.celery._state import successor_id
 from leveret.celery._trees import lasts, named, pass_on, tasks, tree
 from leveret.celery.exceptions import ImproperlyConfigured
 
-__all__ = ["earlier", "replace", "replace_by_job", "result_of", "started"]
-
 _NAME = "leveret.celery.replace"
 started: ContextVar[list[leveret.Children[Any]]] = ContextVar("leveret.celery.started")
 """Gets the replacement that this attempt starts."""

@@ -11,8 +11,6 @@ from leveret.celery._imports import by_name
 from leveret.celery._refusals import refusal
 from leveret.celery.exceptions import QueueNotFound
 
-__all__ = ["declared_queues", "has_functions", "purged_queues", "queue_for_key", "routed"]
-
 
 def _queue_name(queue: Any) -> str:
     if type(queue) is str:

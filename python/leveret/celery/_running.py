@@ -35,8 +35,6 @@ from leveret.celery.result import REDELIVERED, EagerResult, ResultBase
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["FOLLOWERS", "Context", "Ends", "Ids", "apply", "handle", "overrides", "requests"]
-
 FOLLOWERS = {"callbacks", "chain", "chord", "errbacks"}
 """The attributes of Celery's request that change what follows the job."""
 _DERIVED: dict[str, Callable[[Context], Any]] = {

@@ -31,8 +31,6 @@ from leveret.errors import Error, Unsupported
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["findings", "is_own", "place_of"]
-
 _PACKAGE = "leveret.celery"
 _KINDS = tuple(UNCALLED)
 _ATTRIBUTES: dict[str, type] = {"app": Celery, "control": Control, "request": Context}

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
 
     import leveret
 
-__all__ = ["HEADER", "Prepared", "announce", "call_of", "caught", "is_caught", "prepare", "publishing", "send"]
-
 Prepared: TypeAlias = dict[str, Any]
 """`task`, `id`, `args`, `kwargs`, Leveret's `options`, and when it was `made`, from which their durations count."""
 

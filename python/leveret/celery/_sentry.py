@@ -16,8 +16,6 @@ from leveret.celery._failures import NOTE
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
-__all__ = ["continue_trace", "failing", "monitors_beat", "processing", "publishing", "trace_headers"]
-
 _NOTHING = nullcontext()
 
 

@@ -20,8 +20,6 @@ from leveret.errors import Unsupported
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-__all__ = ["Settings", "as_seconds"]
-
 _DAY = timedelta(days=1)
 _FOREVER = KEYS["keep_finished"].high
 _RETRY_POLICY: dict[str, Any] = {"max_retries": 3, "interval_start": 0, "interval_step": 0.2, "interval_max": 1}

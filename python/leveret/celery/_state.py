@@ -17,20 +17,6 @@ from leveret._base.job_ids import is_made, split_id
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = [
-    "Proxy",
-    "apps",
-    "current_app",
-    "joins_denied",
-    "process",
-    "running",
-    "setting",
-    "stored_id",
-    "successor_id",
-    "this_thread",
-    "uuid",
-]
-
 T = TypeVar("T")
 
 _ALLOWED = re.compile(r'[^\x00-\x20\x7f/"\\\ud800-\udfff]+')

@@ -21,21 +21,6 @@ from leveret.celery.result import AsyncResult, GroupResult
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = [
-    "Node",
-    "as_list",
-    "errbacks_of",
-    "firsts",
-    "lasts",
-    "named",
-    "parts",
-    "pass_on",
-    "result_of",
-    "tasks",
-    "tree",
-    "with_links",
-]
-
 Node: TypeAlias = dict[str, Any]
 
 

@@ -11,8 +11,6 @@ if TYPE_CHECKING:
 
     from leveret.celery.result import AsyncResult
 
-__all__ = ["BoundDecorator", "Decorator", "TaskOf"]
-
 P = ParamSpec("P")
 R = TypeVar("R")
 

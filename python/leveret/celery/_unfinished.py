@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     import leveret
     from leveret._core import Client, JobView
 
-__all__ = ["unfinished_state"]
-
 _PENDING = End(states.PENDING)
 
 

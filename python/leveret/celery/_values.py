@@ -23,8 +23,6 @@ from leveret.celery._original import loaded
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["arrived", "decoded", "encoded", "for_each", "sendable"]
-
 _describer, _of_results = describer_of(Any), describer_of(Any, result=True)
 _KOMBU = "kombu.utils.json"
 _PLAIN = {str, int, float, bool, type(None)}

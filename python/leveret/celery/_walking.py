@@ -32,8 +32,6 @@ if TYPE_CHECKING:
 
     from leveret.celery._trees import Node
 
-__all__ = ["ORDER", "order_parts", "request_of", "walk"]
-
 _FOREVER = timedelta(days=3650)
 _LONGEST_PAUSE = 60
 """Seconds."""

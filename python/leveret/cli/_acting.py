@@ -18,8 +18,6 @@ from leveret.cli._progress import interruption, long_action
 if TYPE_CHECKING:
     from leveret._admin.search import Filter
 
-__all__ = ["COMMANDS"]
-
 
 @click.command("stack", epilog="Example: leveret jobs stack 01936c7a-0000-7000-8000-000000000000/1")
 @_common.job_argument

@@ -12,8 +12,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-__all__ = ["hide_passwords", "without_passwords"]
-
 # Also in a url that is a parameter of another one, with its signs as they are or percent-encoded.
 _PASSWORD = re.compile(
     rb"((?::|%3a)(?:/|%2f){2}(?:(?!%40|%2f)[^/@\0])*?(?::|%3a))(?!%2f)([^/@\0]+)(?=@|%40)", re.IGNORECASE

@@ -36,8 +36,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret.app import App
 
-__all__ = ["NotMeasured", "Row", "problem", "run", "show"]
-
 QUEUE = "leveret-bench"
 TASKS = "leveret.cli._bench_tasks:app"
 SENDERS = 8

@@ -6,8 +6,6 @@ import asyncio
 
 import leveret
 
-__all__ = ["NAP_SECONDS", "app"]
-
 NAP_SECONDS = 0.01
 
 app = leveret.App()

@@ -12,8 +12,6 @@ from leveret.cli import _common
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["describe", "tasks_of_plugins"]
-
 
 def describe(targets: Sequence[str], *, as_json: bool) -> int:
     """Print the tasks of apps and plugins; as JSON in the form that standalone C++ workers print."""

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret.app import App
 
-__all__ = ["app_of", "queues_of"]
-
 _NAMED = 3
 """Tasks in a message."""
 

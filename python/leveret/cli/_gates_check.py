@@ -14,8 +14,6 @@ from leveret.cli import _common
 if TYPE_CHECKING:
     from leveret._core import Client
 
-__all__ = ["status"]
-
 _PATIENCE = 1.0
 """Seconds for checking permits."""
 _NAMED = 3

@@ -5,8 +5,6 @@ from __future__ import annotations
 import click
 import rich_click
 
-__all__ = ["rich_command"]
-
 
 def rich_command(command: click.Command) -> click.Command:
     """Return the same command with a help page set by rich."""

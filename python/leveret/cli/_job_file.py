@@ -19,8 +19,6 @@ from leveret._base.config import encoding_of
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-__all__ = ["Block", "JobFile"]
-
 _BLOCK = 1 << 20
 _LONGEST_LINE = 64 << 20
 _ODD_START = re.compile(rb"\n[^{]")

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 
     from leveret._structs import Server
 
-__all__ = ["Management", "Policy", "compare", "harm", "policies", "servers_of", "set_command", "vhost_of"]
-
 _TIMEOUT = 10.0
 _WITH_CONSUMER_TIMEOUT = (3, 12)
 """The first version whose policies take it."""

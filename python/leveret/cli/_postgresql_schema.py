@@ -13,8 +13,6 @@ from leveret._base.errors import Error
 if TYPE_CHECKING:
     from leveret._admin.postgresql import Database
 
-__all__ = ["Schema"]
-
 _SCHEMA = """
 SELECT current_user AS role, quote_ident(current_user) AS quoted_role, quote_ident(current_database()) AS database,
   pg_get_userbyid(coalesce(ours.relowner, nspowner)) AS owner, has_schema_privilege(n.oid, 'USAGE') AS may_use,

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     from leveret._admin.postgresql import Database
 
-__all__ = ["CHECKS", "library_status"]
-
 _MANY_DEAD_ROWS = 50_000
 _OLD_SECONDS = 60.0
 _OLD_TRANSACTIONS = 50_000

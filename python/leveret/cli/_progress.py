@@ -14,8 +14,6 @@ from leveret.cli import _common
 if TYPE_CHECKING:
     from collections.abc import Generator, Mapping
 
-__all__ = ["interruption", "long_action"]
-
 
 @contextmanager
 def long_action(url: str | None, nothing: Mapping[str, object], *, as_json: bool) -> Generator[LongAction]:

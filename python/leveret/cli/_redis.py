@@ -6,8 +6,6 @@ import secrets
 
 from leveret import _core
 
-__all__ = ["RIGHTS", "evicts", "missing_rights"]
-
 RIGHTS = (
     "~leveret:result:* ~leveret:once:* +eval +hlen +hsetnx +expire +hgetall +get +set +del +pttl +select +ping +info "
     "+hset +hget +hkeys +hexists +hdel +scan"

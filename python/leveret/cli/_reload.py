@@ -28,8 +28,6 @@ if TYPE_CHECKING:
 
     from leveret.cli._sources import Sources
 
-__all__ = ["supervise"]
-
 _USAGE = 2
 _START_PATIENCE = 5.0
 """Seconds that a worker that does not consume yet gets to notice a stop: it may hang in an import."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 from leveret.cli import _common
 from leveret.schedules.troubles import troubles
 
-__all__ = ["status"]
-
 
 def status(url: str) -> tuple[str, str]:
     """Return the status and what was found."""

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
 
     from leveret._admin.search import Search
 
-__all__ = ["check_decided", "filter_options", "left_out", "patience_option", "refuse_blanks", "say", "waits_for_option"]
-
 F = TypeVar("F", bound="Callable[..., Any]")
 
 _PATIENCE = 1.0

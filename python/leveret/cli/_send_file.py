@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from leveret._tasks.sender import Sender
     from leveret.app import App
 
-__all__ = ["send_file"]
-
 _ON_THEIR_WAY = 256
 """Messages without an answer."""
 

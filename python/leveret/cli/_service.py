@@ -11,8 +11,6 @@ from pathlib import Path
 
 from leveret import _core
 
-__all__ = ["findings"]
-
 _LEAST_FILES = 256
 """A worker with a process for each of 64 cores, and its connections, has about so many files open."""
 _TIMEOUT = 2.0

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
     from typing import Self
 
-__all__ = ["Sources", "Watcher", "forget_compiled", "sources"]
-
 _IGNORED = {"__pycache__", "node_modules", "site-packages", "venv"}
 """Directories without the user's own sources. Those whose names begin with a dot (.venv, .git) are ignored, too."""
 _FIRST_LOOK_MS = 100

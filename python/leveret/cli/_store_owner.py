@@ -8,8 +8,6 @@ from leveret._admin.wording import first_of
 from leveret._admin.workers import workers
 from leveret.cli import _common
 
-__all__ = ["has_sql_store", "set_up", "status"]
-
 _NAMED = 3
 _KEEPS = "the store keeps the retries, delayed jobs and dead jobs of this virtual host"
 

@@ -10,8 +10,6 @@ from leveret._admin.pauses import paused_queues
 from leveret._base.errors import Error
 from leveret.cli import _common, _policies
 
-__all__ = ["amazon_host", "replica_status", "status"]
-
 _AMAZON_MQ = re.compile(r"\.mq\..*\.(?:amazonaws\.com(?:\.cn)?|on\.aws)$", re.IGNORECASE)
 _STREAMS = ("leveret.cancelled", "leveret.control", "leveret.facts", "leveret.leaders", "leveret.workers")
 _ENOUGH_REPLICAS = 3

@@ -15,8 +15,6 @@ from rich.text import Text
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["print_rows"]
-
 _IDS = {"id", "job"}
 """The columns that stay whole, to be copied."""
 _NUMBER = re.compile(r"~?[\d.,]+|-")

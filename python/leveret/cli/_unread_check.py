@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from leveret._admin.queues import QueueStats
     from leveret._core import Client
 
-__all__ = ["noted_queues", "status"]
-
 _PATIENCE = 1.0
 """Seconds for asking for queues one by one."""
 _NAMED = 10

@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from leveret._tasks.middleware import Outgoing
     from leveret._tasks.registry import AnyApp
 
-__all__ = ["BeatTable", "take_over_admin"]
-
 _NAME = "periodic_task_name"
 """The header with the name of a job's row, as in Celery."""
 _REFUSED = {

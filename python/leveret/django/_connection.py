@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
-__all__ = ["SiteConnection"]
-
 _IN_MEMORY = "memory://leveret-django-tests"
 
 

@@ -21,8 +21,6 @@ from django.core.exceptions import ImproperlyConfigured
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["password_file"]
-
 _RENEW_EVERY = 60.0
 _log = logging.getLogger("leveret")
 

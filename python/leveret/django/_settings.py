@@ -17,8 +17,6 @@ from leveret._base import config
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-__all__ = ["OF_APP", "OF_CONNECTION", "QUEUE_READER", "broker_url", "checked", "database_url"]
-
 QUEUE_READER = "leveret.django.queue."
 """The start of the names of tasks that exist only so that workers read their queues."""
 OF_CONNECTION = ("batch_bytes", "keep_finished", "linger", "publish_deadline", "results")

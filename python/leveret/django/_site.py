@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from leveret._tasks.registry import Row
     from leveret._tasks.task import NativeTask, Task
 
-__all__ = ["SiteApp", "extensions", "site_app"]
-
 extensions: list[Callable[[SiteApp, bool], None]] = []
 """What layers above add to the app. Each is called when the app is ready, and with True whenever it loads its tasks."""
 

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
 
     from leveret.django._framework import Task
 
-__all__ = ["handler_of"]
-
 
 class _Attempt:
     """The attempt that runs now. Its methods may block, and receivers of signals may query the database."""

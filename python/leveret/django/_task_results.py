@@ -21,8 +21,6 @@ from leveret.django._framework import TaskError, TaskResult, TaskResultStatus, n
 if TYPE_CHECKING:
     from leveret.django._framework import Task
 
-__all__ = ["header_of", "mark_of", "plain", "result_of", "waiting_job"]
-
 _HEADER = "django.tasks"
 _OPTIONS = ("backend", "priority", "queue_name")
 _STATUSES: dict[str, TaskResultStatus] = {

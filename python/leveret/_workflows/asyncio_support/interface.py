@@ -24,8 +24,6 @@ if TYPE_CHECKING:
 
     from leveret._workflows.replay.decision import Replay
 
-__all__ = ["AsyncioSupport"]
-
 _PATIENCE = 10
 """Seconds for which a cancellation waits for other branches to get to their next stored step."""
 

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
 
     from leveret._workflows.journal.step_errors import StoredError
 
-__all__ = ["Branch", "Call", "Fork", "current_branch", "inside_step", "is_older_sibling", "is_within", "tick"]
-
 tick = itertools.count(1).__next__
 """Orders the events of this process."""
 

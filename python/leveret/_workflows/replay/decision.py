@@ -44,8 +44,6 @@ if TYPE_CHECKING:
     from leveret._workflows.replay.calls import Call
     from leveret._workflows.run import Run
 
-__all__ = ["Replay"]
-
 _KINDS: dict[str, Any] = {"undo": "step", "call": "start"}
 """For the methods that store steps of another kind than their name."""
 

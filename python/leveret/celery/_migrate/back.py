@@ -31,8 +31,6 @@ if TYPE_CHECKING:
 
     from leveret.celery._migrate.report import Report
 
-__all__ = ["Back"]
-
 _ANY = parameters_of(lambda *_args, **_kwargs: None, "")
 
 

@@ -18,8 +18,6 @@ from leveret.errors import BrokerUnavailable, Unsupported
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
 
-__all__ = ["BATCH", "Rabbit", "Redis", "Waiting", "connected", "state_of"]
-
 BATCH = 256
 """Messages that are read, stored and removed together."""
 _PATIENCE = 30

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from leveret.celery._migrate.report import Report
     from leveret.celery._sending import Prepared
 
-__all__ = ["Forward"]
-
 _SAFE = {"application/json", "application/x-msgpack", "application/x-yaml"}
 """The formats whose decoding runs no code of the sender's choice."""
 _AS_OPTIONS = ("group_index", "ignore_result", "parent_id", "retries", "root_id")

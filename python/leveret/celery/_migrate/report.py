@@ -16,8 +16,6 @@ from leveret.cli import _common
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Iterator
 
-__all__ = ["Report"]
-
 T = TypeVar("T")
 
 

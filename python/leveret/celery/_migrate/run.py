@@ -27,8 +27,6 @@ from leveret.errors import NotFound
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["migrate"]
-
 _OF_CELERY = {"amqp", "amqps", "pyamqp", "redis", "rediss", "redis+socket", "sentinel"}
 
 
