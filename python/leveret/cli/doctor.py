@@ -187,8 +187,8 @@ def examine_sqlite(checks: Checks, path: Path, *, full: bool) -> bool:
     if not path.exists():
         checks.add("broker", OK, f"{path} does not exist yet: the first job creates it")
         return False
-    checks.run("disk space", lambda: disk_status(path))
-    checks.run("content", lambda: content_status(path, full=full))
+    if checks.run("content", lambda: content_status(path, full=full)):
+        checks.run("disk space", lambda: disk_status(path))
     return True
 
 
