@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from leveret._admin.calls import part_of
 from leveret._admin.jobs import job_of, sent
@@ -121,7 +121,7 @@ def recorded_jobs(client: Client, meant: Filter) -> Iterator[Job]:
             records += [(names[name], data) for name, _, _, data in client.fetch_results([*names])]
         for message, data in records:
             first, _, lines = data.partition(b"\n")
-            head = json.loads(first) if lines and meant.may_fit_lines(lines) else {}
+            head: dict[str, Any] = json.loads(first) if lines and meant.may_fit_lines(lines) else {}
             if not head or head.get("running") or (queues and main_queue(head["queue"]) not in queues):
                 continue
             for number, line in enumerate(lines.split(b"\n"), 1):

@@ -33,8 +33,13 @@ if TYPE_CHECKING:
 
 _PACKAGE = "leveret.celery"
 _KINDS = tuple(UNCALLED)
-_ATTRIBUTES: dict[str, type] = {"app": Celery, "control": Control, "request": Context}
-_ATTRIBUTES |= {"GroupResult": GroupResult, "Task": Task}
+_ATTRIBUTES: dict[str, type] = {
+    "app": Celery,
+    "control": Control,
+    "request": Context,
+    "GroupResult": GroupResult,
+    "Task": Task,
+}
 _RESULTS: dict[str, type] = {
     **dict.fromkeys(("AsyncResult", "apply_async", "delay", "send_task"), AsyncResult),
     **dict.fromkeys(("s", "set", "si", "signature"), Signature),

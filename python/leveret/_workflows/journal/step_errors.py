@@ -164,7 +164,7 @@ class _Writer:
     def _part(self, value: Any, depth: int, hidden: re.Pattern[str]) -> list[Any]:  # noqa: PLR0911 - one for each form
         kind: Any = type(cast("object", value))
         if issubclass(kind, _Lost):  # an inner step's stored exception has left an outer step
-            return cast("list[Any]", vars(value).get("_leveret_part", _LOST))
+            return _attributes(cast("object", value)).get("_leveret_part") or _LOST
         if self._fits(value):
             return ["plain", value]
         items: Any = value if issubclass(kind, dict) else {}
