@@ -377,6 +377,14 @@ os._exit(0)
     assert counts(report) == (0, 0, 2)
     assert "--transport-options" in reasons(report)[None]
     words = f""""$OLD" "$NEW" --transport-options '{json.dumps(options)}'"""
+    assert "global_keyprefix" in site.back(expect=2)
+    with RedisServer("appendonly no") as unused:
+        assert "never used" in site.migrate(f'--back "$NEW" {unused.url}')["notes"][0]
+    another_run = "import redis, subprocess\nlock = redis.from_url(app.conf.broker_url).pubsub()\n"
+    another_run += "lock.subscribe('leveret-migrate:3:shop[1]:'); lock.get_message(timeout=60)\n"
+    another_run += f"print(subprocess.getoutput({'cd ../new && leveret celery -A shop migrate ' + words!r}))"
+    assert "another run" in site.python("old", another_run)
+    assert "no worker reads" in report["notes"][0]
     assert site.migrate(f"{words} -Q feeds")["queues"].keys() == {"feeds"}
     assert counts(site.migrate(words)) == (1, 1, 0)
     site.python("new", "assert [app.leveret.find_job(job).queue for job in ('held', 'urgent')] == ['feeds', 'rare:7']")
@@ -414,8 +422,20 @@ for number in range(1000):
     assert counts(site.migrate(expect=1)) == (667, 0, 334)
     assert counts(site.migrate(expect=1)) == (0, 0, 334)
     site.python("new", "job = app.leveret.find_job('later'); assert (job.queue, job.state) == ('feeds', 'scheduled')")
-    assert counts(site.back()) == (667, 0, 0)
-    assert counts(site.migrate(expect=1)) == (667, 0, 334)
+    site.python("new", "add.apply_async([2], task_id='soon', countdown=40, queue='feeds')")
+    assert counts(site.back()) == (668, 0, 0)
+    site.python(
+        "old",
+        """
+import time
+size = lambda queue: app.connection().default_channel.queue_declare(queue, passive=True).message_count
+assert size("celery_delayed_21") == 1
+while size("feeds") < 1001:
+    time.sleep(0.5)
+""",
+    )
+    assert counts(site.migrate(expect=1)) == (668, 0, 334)
+    assert "134 more stay" in site.run('cd new && leveret celery -A shop migrate "$OLD" "$NEW"', 1)
     assert counts(site.migrate(expect=1)) == (0, 0, 334)
 
 

@@ -20,7 +20,7 @@ from leveret._jobs.states import FINISHED
 from leveret._tasks.publishing import connection_of
 from leveret._types.arguments import JobLine, arguments, parameters_of
 from leveret.celery import _flows
-from leveret.celery._migrate.brokers import BATCH, Rabbit, state_of
+from leveret.celery._migrate.brokers import BATCH, Rabbit, check_redis_prefix, state_of
 from leveret.celery._sending import HEADER
 from leveret.celery._state import uuid
 from leveret.celery._values import arrived, for_each
@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
     from leveret.celery._migrate.report import Report
 
+_FIRST_DELAY, _DELAYED_DELIVERY, _LONGEST_DELAY = "celery_delayed_27", "celery_delayed_delivery", 2**28 - 1
+"""Where Celery's delayed delivery begins and ends, and its most seconds."""
 _ANY = parameters_of(lambda *_args, **_kwargs: None, "")
 
 
@@ -73,6 +75,10 @@ class Back:
         self._is_amqp = celery.transport.driver_type == "amqp"
         if self._is_amqp:
             self._producer.channel.tx_select()  # one wait for a batch, where kombu would confirm each message
+        else:
+            report.notes += check_redis_prefix(celery)
+        # A worker of a quorum queue that holds jobs with an ETA takes no others.
+        self._delays_natively = self._is_amqp and state_of(celery, _FIRST_DELAY) is not None
         self._declared: set[str] = set()
         self._cancelled: dict[str, int] = {}
         """When jobs in RabbitMQ were cancelled, by their ids."""
@@ -152,7 +158,7 @@ class Back:
         if stored.is_running or is_suspects(stored.queue):
             raise ValueError("it may have begun in a worker that was killed; let a Leveret worker finish it")
         if line.task not in self._app.tasks or line.has_steps or stored.reply.startswith("gate:"):
-            raise ValueError("it is not a single Celery task of this app; let a Leveret worker finish it")
+            raise ValueError("it is in a chain or chord, has a callback, or is not a task of -A; let Leveret run it")
         args, kwargs = for_each(arrived, *arguments(line, _ANY))
         kwargs.pop(REDELIVERED, None)
         try:
@@ -172,7 +178,11 @@ class Back:
         self._declare(queue)
         about = {"content_type": "application/json", "content_encoding": "utf-8", "delivery_mode": 2}
         priority = self._priority(stored.queue, own.get("priority"))
-        self._producer.publish(body, queue, priority=priority, headers=headers, correlation_id=job, **about)
+        key, delay = queue, min((stored.due - _core.wall_clock()) // 1000, _LONGEST_DELAY)
+        if self._delays_natively and delay > 0:
+            about["exchange"] = _FIRST_DELAY
+            key = import_module("kombu.transport.native_delayed_delivery").calculate_routing_key(delay, queue)
+        self._producer.publish(body, key, priority=priority, headers=headers, correlation_id=job, **about)
 
     def _priority(self, part: str, given: Any) -> int:
         """Return the number with which a job was sent, or else the first one that means its priority."""
@@ -196,6 +206,8 @@ class Back:
             )
             queue.max_priority = queue.max_priority or conf.task_queue_max_priority
             queue.declare()
+        if self._delays_natively:
+            self._producer.channel.queue_bind(name, _DELAYED_DELIVERY, f"#.{name}")
 
 
 def _of_rabbitmq(each: Any) -> _Stored:

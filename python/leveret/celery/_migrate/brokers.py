@@ -71,6 +71,19 @@ def state_of(connection: Any, queue: str) -> Any:
     return None
 
 
+def check_redis_prefix(connection: Any) -> list[str]:
+    """Raise ValueError if Celery uses this Redis database only with other key prefixes. Return doubts for people."""
+    channel = connection.default_channel
+    keys = import_module("redis").Redis(connection_pool=channel.pool).scan_iter("*_kombu.binding.*", 1000)
+    prefixes = {key.decode(errors="replace").partition("_kombu.binding.")[0] for key in keys}
+    if prefixes and channel.global_keyprefix not in prefixes:
+        raise ValueError(
+            f'cannot migrate: Celery has its queues there under the key prefix "{min(prefixes)}"; '
+            "give its global_keyprefix with --transport-options"
+        )
+    return [] if prefixes else ["Celery has never used this Redis database; check its URL"]
+
+
 class Rabbit:
     """Queues of RabbitMQ. Messages that stay are held until the connection closes, so each is seen once."""
 
@@ -212,7 +225,17 @@ class Redis:
             return Waiting(self._unacked, None)
 
     def batches(self, *, dry_run: bool) -> Iterator[list[Waiting]]:
-        """Yield the messages that wait now, oldest first."""
+        """Yield the messages that wait now, oldest first. Raises ValueError if another run moves them."""
+        # A subscription serves as the lock, because it ends when its process is killed.
+        with self._client.pubsub() as presence:
+            if not dry_run:
+                presence.subscribe(name := f"leveret-migrate:{self._connection.virtual_host}:{self._prefix}")
+                presence.get_message(timeout=_PATIENCE)
+                if self._client.pubsub_numsub(name)[0][1] > 1:
+                    raise ValueError("cannot migrate: another run is moving these jobs; wait until it has finished")
+            yield from self._batches(dry_run=dry_run)
+
+    def _batches(self, *, dry_run: bool) -> Iterator[list[Waiting]]:
         held = self._client.hscan_iter(self._unacked, count=BATCH)
         while entries := {tag: self._held(text) for tag, text in islice(held, BATCH)}:
             yield list(entries.values())

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Iterator
 
 T = TypeVar("T")
+_MAX_PRINTED = 200
 
 
 class Report:
@@ -79,7 +80,9 @@ class Report:
             about = {"source": source, "destination": destination, "dry_run": self.dry_run}
             _common.emit(about | totals | {"queues": queues, "left": self._stayed, "notes": self.notes})
         else:
-            for each in self._stayed:
+            if (more := len(self._stayed) - _MAX_PRINTED) > 0:
+                self.notes.append(f"{more:,} more stay; --json lists all")
+            for each in self._stayed[:_MAX_PRINTED]:
                 job = f"{each['task'] or ''}[{each['id']}]: " if each["id"] else ""
                 print(_common.plain(f"stays in {each['queue']}: {job}{each['why']}"))  # noqa: T201 - a command
             if queues:

@@ -14,6 +14,7 @@ from leveret import _core
 from leveret._admin.wording import counted
 from leveret._admin.workers import workers
 from leveret._tasks.publishing import connection_of
+from leveret.celery._flows import PASSING
 from leveret.celery._loading import import_tasks
 from leveret.celery._migrate.back import Back
 from leveret.celery._migrate.brokers import Rabbit, Redis, connected
@@ -22,7 +23,7 @@ from leveret.celery._migrate.report import Report
 from leveret.celery._routes import declared_queues
 from leveret.celery._state import uuid
 from leveret.cli import _common
-from leveret.errors import NotFound
+from leveret.errors import BrokerUnavailable, NotFound
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -86,7 +87,11 @@ def _forward(app: Any, report: Report, celery: Any, queues: list[str], *, only: 
     report.check_stopped(source.workers())
     forward = Forward(app, report, revoked)
     for batch in report.over(batches, source.total()):
-        forward.move([each for each in batch if not only or each.queue in queues])
+        try:
+            forward.move([each for each in batch if not only or each.queue in queues])
+        except PASSING as error:
+            cause = str(error).partition(";")[0]
+            raise BrokerUnavailable(f"{cause}; no job is lost; check DESTINATION, and run the command again") from error
 
 
 def migrate(load: Callable[[], Any], chosen: list[str], options: dict[str, Any]) -> int:
@@ -114,6 +119,7 @@ def migrate(load: Callable[[], Any], chosen: list[str], options: dict[str, Any])
         of_tasks = [task.queue for task in app.leveret.tasks.values()]
         queues = chosen or [*dict.fromkeys([*declared_queues(app.conf), *of_tasks, *read])]
         if not is_back:
+            report.notes += [] if read else [f"no worker reads {connection.url} now; check that URL, and start one"]
             _forward(app, report, celery, queues, only=bool(chosen), revoked=revoked)
             return report.end(celery.as_uri(), connection.url)
         with _through_kombu(url) as own:
