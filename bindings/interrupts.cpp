@@ -22,6 +22,35 @@
 
 namespace leveret::bindings {
 
+namespace {
+
+/// Calls a function of leveret._handlers.interrupts on a new thread, with the argument unless that is empty.
+void call_on_new_thread(const char* function, std::string_view argument) {
+  std::thread([function, given = std::string(argument)] {
+    outlive_python([&] {
+      const nb::gil_scoped_acquire held;
+      try {
+        const nb::object call = nb::module_::import_("leveret._handlers.interrupts").attr(function);
+        given.empty() ? call() : call(given);
+      } catch (nb::python_error& error) {
+        error.discard_as_unraisable(function);
+      }
+    });
+  }).detach();
+}
+
+void withdraw_from(unsigned long ident) noexcept {
+  PyThreadState_SetAsyncExc(ident, nullptr);
+#if PY_VERSION_HEX < 0x030C0000
+  try {
+    call_on_new_thread("clear_pending", {});
+  } catch (const std::exception&) {  // NOLINT(bugprone-empty-catch): without a thread, the next interrupt clears it
+  }
+#endif
+}
+
+}  // namespace
+
 /// All threads that run handlers. It has its own lock, because threads end without the interpreter's lock.
 struct interrupts {
   std::mutex mutex;
@@ -58,7 +87,7 @@ struct interrupts {
     interruptible_thread* const thread =
         all().find([ident](const interruptible_thread* each) { return each->ident_ == ident; });
     if (thread == nullptr) {
-      PyThreadState_SetAsyncExc(ident, error.is_none() ? nullptr : error.ptr());
+      error.is_none() ? withdraw_from(ident) : static_cast<void>(PyThreadState_SetAsyncExc(ident, error.ptr()));
     } else if (error.is_none()) {
       thread->withdraw();
     } else {
@@ -142,23 +171,11 @@ void interruptible_thread::raise(PyObject* error) {
 }
 
 void interruptible_thread::withdraw() noexcept {
-  if (!by_signal_) PyThreadState_SetAsyncExc(ident_, nullptr);
+  if (!by_signal_) withdraw_from(ident_);
   Py_XDECREF(std::exchange(raised_, nullptr));
 }
 
-void interrupt_job(std::string_view job_id) {
-  std::thread([job = std::string(job_id)] {
-    outlive_python([&job] {
-      const nb::gil_scoped_acquire held;
-      try {
-        const nb::module_ module = nb::module_::import_("leveret._handlers.interrupts");
-        job.empty() ? module.attr("cut_off")() : module.attr("cancel")(job);
-      } catch (nb::python_error& error) {
-        error.discard_as_unraisable("leveret._handlers.interrupts.cancel");
-      }
-    });
-  }).detach();
-}
+void interrupt_job(std::string_view job_id) { call_on_new_thread(job_id.empty() ? "cut_off" : "cancel", job_id); }
 
 std::optional<std::string> stack_of_job(std::string_view job_id) {
   const auto search = std::make_shared<stack_search>();

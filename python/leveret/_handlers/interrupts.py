@@ -25,7 +25,7 @@ from leveret._tasks.current_job import current, current_job
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["cancel", "cut_off", "interrupt_by_signal", "limited", "options"]
+__all__ = ["cancel", "clear_pending", "cut_off", "interrupt_by_signal", "limited", "options"]
 
 options = {"interrupts": "catchable"}
 """What `leveret worker --interrupts` says for this process."""
@@ -244,6 +244,18 @@ def cut_off() -> None:
     cancel_coroutines(lambda _: True)
     if options["interrupts"] != "off":
         _core.raise_in_jobs(SystemExit)
+
+
+def clear_pending() -> None:
+    """Raise an exception in this thread, and catch it.
+
+    After a withdrawal, Python 3.11 takes an exception for pending until some thread raises one. Until then a thread
+    that a debugger, a profiler or coverage traces never gets past the entry of a function.
+    """
+    with contextlib.suppress(InterruptedError):
+        _core.raise_in_thread(_get_ident(), InterruptedError)
+        while True:
+            pass
 
 
 def _insist(job: str) -> None:

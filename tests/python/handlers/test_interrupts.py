@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import subprocess
 import sys
 import threading
 import time
@@ -249,3 +250,23 @@ def test_the_soonest_limit_comes_first() -> None:
     assert order == ["soon"]
     run("late", spin, 0.05)
     assert order == ["soon", "late"], "what has ended holds up nobody"
+
+
+TRACED_AFTER_A_LIMIT = """
+import contextlib, sys, leveret
+app = leveret.App("memory://")
+
+@app.task(soft_limit=0.05, max_retries=0)
+def spin():
+    while True:
+        pass
+
+with app, app.worker(threads=1), contextlib.suppress(leveret.JobDead):
+    spin.send().result(60)
+sys.settrace(lambda *_: None)
+(lambda: None)()
+"""
+
+
+def test_a_traced_thread_goes_on_after_a_handler_was_interrupted() -> None:
+    subprocess.run([sys.executable, "-c", TRACED_AFTER_A_LIMIT], check=True, timeout=120)
