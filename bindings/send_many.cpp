@@ -62,6 +62,7 @@ class batch {
     core::ordered_batch::result accepted;
     nb::object places = nb::none();
     if (plain_) accepted.messages = plain_->accepted();
+    if (plain_) accepted.accepted_behind = plain_->accepted_behind();
     if (ordered_) {
       accepted = ordered_->accepted();
       static_assert(sizeof(core::ordered_batch::place) == 8);

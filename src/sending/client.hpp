@@ -236,6 +236,8 @@ class batch_publisher {
   virtual void finish() = 0;
   /// The accepted messages in order, up to the first one that was not accepted.
   [[nodiscard]] virtual const std::vector<published>& accepted() const = 0;
+  /// The jobs of accepted messages behind that one. They were on their way when it failed.
+  [[nodiscard]] virtual std::uint64_t accepted_behind() const = 0;
 };
 
 }  // namespace leveret::core

@@ -55,6 +55,7 @@ class window_publisher final : public batch_publisher {
   }
 
   [[nodiscard]] const std::vector<published>& accepted() const override { return accepted_; }
+  [[nodiscard]] std::uint64_t accepted_behind() const override { return accepted_behind_; }
 
  private:
   struct answers {
@@ -110,7 +111,14 @@ class window_publisher final : public batch_publisher {
 
   void collect() {
     accepted_.clear();
-    for (std::size_t i = 0; i < sent_.size() && i < shared_->first_failed; ++i) accepted_.push_back(sent_[i]);
+    accepted_behind_ = 0;
+    for (std::size_t i = 0; i < sent_.size(); ++i) {
+      if (i < shared_->first_failed) {
+        accepted_.push_back(sent_[i]);
+      } else if (shared_->status[i] == publish_status::accepted) {
+        accepted_behind_ += sent_[i].jobs;
+      }
+    }
   }
 
   const client_options& options_;
@@ -121,6 +129,7 @@ class window_publisher final : public batch_publisher {
   std::uint32_t jobs_ = 0;
   std::vector<published> sent_;
   std::vector<published> accepted_;
+  std::uint64_t accepted_behind_ = 0;
 };
 
 }  // namespace

@@ -322,7 +322,8 @@ class Sender(Generic[P, C]):
         if not isinstance(cause, Exception):
             raise cause  # Ctrl-C and the like
         index = len(sent)
-        after = f"and {done.behind} jobs with other keys after it" if done.behind else "and none after it"
+        which = " with other keys" if settings.ordered or ones is not None else ""
+        after = f"and {done.behind} jobs{which} after it" if done.behind else "and none after it"
         raise SendManyError(
             f'cannot send job {index} of "{spec.name}" (counted from 0): {cause}; the {index} jobs before it are '
             f"stored, {after}",

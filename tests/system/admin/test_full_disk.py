@@ -131,7 +131,23 @@ def a_log_that_grows_behind_a_reader_can_be_emptied_afterwards(site: Site) -> No
     site.works_again()
 
 
+def a_refused_send_many_has_stored_what_it_says(site: Site) -> None:
+    for filler in range(0, 400_000, 50_000):
+        site.file.with_name("filler").write_bytes(bytes(filler))
+        with leveret.App(site.url) as app:
+            task, stored = app.task(name="mail")(lambda _text: None), 0
+            while True:
+                try:
+                    stored += len(task.send_many([("x" * 1020,)] * 200))
+                except leveret.SendManyError as error:
+                    stored += error.index
+                    break
+            assert sum(queue.ready for queue in app.queues()) == stored
+        site.run("purge", "default", "--yes")
+
+
 STORIES = [
+    a_refused_send_many_has_stored_what_it_says,
     a_worker_runs_all_jobs_that_return_nothing,
     large_results_stop_short_of_the_reserve_and_erasing_frees_them,
     dead_jobs_stop_short_of_the_reserve_and_can_be_deleted,

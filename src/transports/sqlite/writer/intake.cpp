@@ -7,7 +7,14 @@
 namespace leveret::core::sqlite {
 
 bool intake::has_disk_for(std::uint64_t bytes) {
-  if (published_bytes_ + 2 * bytes >= file_.db.room(bytes + kRowBytes).for_sends()) return false;
+  const std::uint64_t room = file_.db.room(bytes + kRowBytes).for_sends();
+  // The smaller last message of a `send_many` must not be stored behind a refused one. Nothing follows a large one.
+  if (refused_at_ && room <= *refused_at_) return false;
+  refused_at_.reset();
+  if (published_bytes_ + 2 * bytes >= room) {
+    if (bytes < limits_.confirm_window_bytes) refused_at_ = room;
+    return false;
+  }
   published_bytes_ += bytes;
   return true;
 }

@@ -1,6 +1,8 @@
 /// Stores new messages and entries of gates, as long as the disk keeps enough space for what ends jobs.
 #pragma once
 
+#include <optional>
+
 #include "transports/sqlite/writer/open_file.hpp"
 
 namespace leveret::core::sqlite {
@@ -18,7 +20,8 @@ class intake {
 
   open_file& file_;
   const transport_limits& limits_;
-  std::uint64_t published_bytes_ = 0;  // by the running transaction
+  std::uint64_t published_bytes_ = 0;        // by the running transaction
+  std::optional<std::uint64_t> refused_at_;  // the room at the last refusal, until there is more
 };
 
 }  // namespace leveret::core::sqlite
