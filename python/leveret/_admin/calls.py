@@ -17,7 +17,7 @@ from leveret._types.arguments import JobLine
 from leveret._types.objects import MOST_CLASSES
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping
 
     from leveret._admin.jobs import Job
 
@@ -77,19 +77,23 @@ def contains(job: Job, text: str, tasks: Mapping[str, Any]) -> bool:
     written, text = _written(job.arguments), text.casefold()
     if text in written or _written(text)[1:-1] in written:
         return True
-    return is_named(text) and is_meant(job, text, tasks) is not False
+    return is_named(text) and is_meant(job, text, tasks, any_case=True) is not False
 
 
-def is_meant(job: Job, text: str, tasks: Mapping[str, Any]) -> bool | None:
-    """Tell whether a job matches a text of the form `name=value`. None if that would be a guess."""
-    text = text.casefold()
-    name, _, value = map(str.strip, text.partition("="))
+def is_meant(job: Job, text: str, tasks: Mapping[str, Any], *, any_case: bool = False) -> bool | None:
+    """Tell whether a job matches a text of the form `name=value`. None if that would be a guess.
+
+    The tenants `acme` and `ACME` may be two, so only lists compare a text in `any_case`.
+    """
+    as_typed: Callable[[str], str] = str.casefold if any_case else str
+    name, _, value = map(str.strip, as_typed(text).partition("="))
+    name = name.casefold()
     arguments = named(job.arguments, parameters_of(tasks, job))
     fields = list(_fields(arguments))
-    with_value = _names_with(value, fields)
+    with_value = _names_with(value, fields, as_typed)
     if own := [(key, each) for key, each in arguments if key is not None and key.casefold() == name]:
         # A field with that name in another argument may be about something else.
-        return name in with_value and (name in _names_with(value, _fields(own)) or None)
+        return name in with_value and (name in _names_with(value, _fields(own), as_typed) or None)
     if name in with_value:  # a value without a name may be the argument with this one
         return all(key is not None for key, _ in fields) or None
     if None in with_value:
@@ -97,9 +101,9 @@ def is_meant(job: Job, text: str, tasks: Mapping[str, Any]) -> bool | None:
     if any(key == name for key, _ in fields) or _written(text)[1:-1] not in _written(job.arguments):
         return False
     # It is a part of a text, such as a URL. That may be another job's `tenant=170`, or have an unknown name.
-    whole = re.compile(rf"(?<![\w-]){re.escape(text.strip())}(?![\w-]|[.@]\w)")
+    whole = re.compile(rf"(?<![\w-]){re.escape(as_typed(text).strip())}(?![\w-]|[.@]\w)")
     is_known = all(key is not None for key, _ in arguments)
-    return (is_known and any(whole.search(str(each).casefold()) for _, each in fields)) or None
+    return (is_known and any(whole.search(as_typed(str(each))) for _, each in fields)) or None
 
 
 def part_of(text: str) -> str:
@@ -119,8 +123,15 @@ def _longest_piece(text: str, between: str) -> str:
     return max(re.split(between, (found[2] if found else text).casefold()), key=len)[:100]
 
 
-def _names_with(value: str, fields: Iterable[tuple[str | None, Any]]) -> set[str | None]:
-    return {name for name, each in fields if value in {_written(each), str(each).casefold()}}
+def _names_with(
+    value: str, fields: Iterable[tuple[str | None, Any]], as_typed: Callable[[str], str]
+) -> set[str | None]:
+    def is_it(each: Any) -> bool:
+        if isinstance(each, str):
+            return value in {as_typed(each), as_typed(json.dumps(each, ensure_ascii=False))}
+        return value.casefold() in {_written(each), str(each).casefold()}
+
+    return {name for name, each in fields if is_it(each)}
 
 
 def _fields(values: Iterable[tuple[str | None, Any]]) -> Iterator[tuple[str | None, Any]]:

@@ -258,3 +258,12 @@ def test_a_look_up_gets_no_erased_result_from_a_neighbour_in_its_batch(app, cli)
     assert erased.state() == "unknown"
     cli("jobs", "erase", cem.id, "--yes")
     until(lambda: app.job(cem.id).state() == "unknown", "the results that `erased` has read are not shared any more")
+
+
+def test_an_action_leaves_a_value_in_another_case_alone(app):
+    greet = app.tasks["greet"]
+    jobs = {who: greet.send(who) for who in ("acme", "ACME", "Acme")}
+    app.worker().run_until_idle()
+    assert len(list(app.jobs(contains="who=ACME"))) == 3
+    app.erase(contains="WHO=ACME")
+    assert {job.id for job in app.jobs(contains="who=acme")} == {jobs["acme"].id, jobs["Acme"].id}
