@@ -91,10 +91,11 @@ def choose(client: Client, meant: Filter, action: LongAction | None = None) -> C
         found = [] if client.abilities().lists_queues else known_queues(client, named, likely=meant.likely_queues)
         return Chosen(list(dict.fromkeys(meant.ids)), [each.name for each in found if has_some(client, each, "dead")])
     # A list may miss a job that moves. One that finishes during the search is found again.
-    is_finished = {(job.id, job.since): False for job in unfinished_jobs(client, meant, now()) if job.is_decided}
+    moving = unfinished_jobs(client, meant, now(), action)
+    is_finished = {(job.id, job.since): False for job in moving if job.is_decided}
     undecided: list[str] = []
     queues: set[str] = set()
-    for number, job in enumerate(all_jobs(client, meant), 1):
+    for job in all_jobs(client, meant):
         if not (is_meant := meant.means(job)):
             if is_meant is None and job.state in FINISHED:
                 undecided.append(job.id)
@@ -103,7 +104,7 @@ def choose(client: Client, meant: Filter, action: LongAction | None = None) -> C
         if job.state == "dead":
             queues.add(without_suspects(job.queue))
         if action is not None:
-            action.progress.jobs = number
+            action.progress.jobs = len(is_finished)
     is_finished |= dict.fromkeys(_unlisted(client, meant, is_finished, undecided), True)
     since: dict[str, list[int]] = {}
     for id_, time_ in filter(is_finished.get, is_finished):

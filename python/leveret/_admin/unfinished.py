@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
     from leveret._admin.jobs import Job
     from leveret._admin.search import Filter
+    from leveret._base.long_action import LongAction
     from leveret._core import Client
 
 _PAGE = 1000
@@ -50,7 +51,7 @@ class Unfinished(NamedTuple):
     waits_for: str = ""
 
 
-def unfinished_jobs(client: Client, meant: Filter, until: int) -> list[Unfinished]:
+def unfinished_jobs(client: Client, meant: Filter, until: int, action: LongAction | None = None) -> list[Unfinished]:
     """Return the matching jobs that were sent until a time. On RabbitMQ only those in its SQL store."""
     states = [state for state in UNFINISHED if state in (meant.states or UNFINISHED)]
     found: dict[tuple[str, int], Unfinished] = {}
@@ -60,6 +61,8 @@ def unfinished_jobs(client: Client, meant: Filter, until: int) -> list[Unfinishe
         jobs = (job for job in _fitting(seen, meant, states, read) if (job.time or 0) <= until)
         while page := list(islice(jobs, _PAGE)):
             found.update(((each.id, each.since), each) for each in _confirmed(client, page, meant, states))
+            if action is not None:
+                action.progress.jobs = len(found)
 
     if not states or not client.abilities().keeps_gates:
         return []

@@ -41,9 +41,9 @@ class Matches(NamedTuple):
     """The ids of further jobs, which stay with their descendants because they only may match: see `Filter.means`."""
 
 
-def count_matching(client: Client, meant: Filter, until: int) -> Matches:
+def count_matching(client: Client, meant: Filter, until: int, action: LongAction | None = None) -> Matches:
     """Count the jobs that `cancel_matching` would cancel."""
-    jobs, left = _matching(client, meant, until)
+    jobs, left = _matching(client, meant, until, action)
     return _counted([job.state for job in jobs], left)
 
 
@@ -58,7 +58,7 @@ def cancel_matching(client: Client, meant: Filter, until: int, action: LongActio
     """
     action = action or LongAction()
     # All are found first, because cancelling changes the messages through which a list goes.
-    jobs, left = action.find(lambda: _matching(client, meant, until))
+    jobs, left = action.find(lambda: _matching(client, meant, until, action))
     order, below = action.find(lambda: _families(client, jobs))
     return _counted(action.change("cancelling", len(jobs), lambda: _cancel_all(client, order, below, action)), left)
 
@@ -128,7 +128,7 @@ def _counted(states: list[str], left: Matches) -> Matches:
     return left._replace(waiting=waiting, running=states.count("running"))
 
 
-def _matching(client: Client, meant: Filter, until: int) -> tuple[list[Unfinished], Matches]:
+def _matching(client: Client, meant: Filter, until: int, action: LongAction | None) -> tuple[list[Unfinished], Matches]:
     """Return the jobs to cancel, and what is left out."""
     if wrong := [state for state in meant.states if state not in UNFINISHED]:
         raise ValueError(f"cannot cancel jobs that are {wrong[0]}: they have finished; choose another state")
@@ -142,7 +142,7 @@ def _matching(client: Client, meant: Filter, until: int) -> tuple[list[Unfinishe
             f"cannot cancel jobs by a filter: RabbitMQ cannot list jobs{but}; cancel them by their ids, or delete all "
             "queued jobs of a queue with leveret purge QUEUE"
         )
-    found = {job.id: job for job in sorted(unfinished_jobs(client, meant, until))}  # the last job with each id
+    found = {job.id: job for job in sorted(unfinished_jobs(client, meant, until, action))}  # the last for each id
     groups = {job.reply.removeprefix("gate:") for job in found.values() if job.reply.startswith("gate:")}
     spared = {f"gate:{group}" for group in spared_groups(client, [*groups])}
     found = {id_: job for id_, job in found.items() if job.reply not in spared}

@@ -89,7 +89,7 @@ def cancel_all(
     until = round(time.time() * 1000)
     with long_action(url, {"cancelled": 0, "asked": 0, "left": 0}, as_json=as_json) as action:
         if not yes:
-            found = action.find(lambda: waiting_jobs.count_matching(broker, meant, until))
+            found = action.find(lambda: waiting_jobs.count_matching(broker, meant, until, action))
             count = _jobs(found.waiting + found.running)
             if found.waiting + found.running:
                 running = f", of which {found.running:,} run" if found.running else ""
