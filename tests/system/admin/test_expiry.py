@@ -45,7 +45,7 @@ BOTH = {
 TIMES = {
     "sqlite": {
         **BOTH,
-        **dict.fromkeys(["state", "queue", "consumer", "parked", "parked_count"], ()),
+        **dict.fromkeys(["state", "queue", "consumer", "parked", "parked_count", "job_index"], ()),
         "cancelled": ("expires",),
     },
     "postgresql": {
@@ -156,13 +156,16 @@ def work_until(url, condition, what):
         until(condition, what)
 
 
-def use_everything(url):
+def use_everything(url, db):
     with shop(url) as app:
         echo, flow = app.tasks["echo"], app.tasks["flow"]
         for tenant in range(3):
             echo.options(queue=f"tenant-{tenant}", priority="high").send()
             echo.options(queue=f"tenant-{tenant}", delay=3600).send()
             app.pause(f"tenant-{tenant}", until=datetime.now(UTC) + timedelta(seconds=1))
+        for number in range(100):  # enough for SQLite to index their ids
+            echo.options(queue="tenant-0", delay=3600, id=f"far-{number}").send()
+        until(lambda: db.kind != "sqlite" or "job_index" in db.tables(), "the ids are indexed")
         subprocess.run([LEVERET, "purge", "tenant-0", "tenant-1", "tenant-2", "--yes", "--url", url], check=True)
         app.schedules.add("extra", every(hours=1), echo.args())
         with app.worker():
@@ -199,7 +202,7 @@ def test_after_all_retentions_every_table_is_back_at_its_size(db, carrier, reque
     url = db.url
     if carrier == "rabbitmq":
         url = f"{request.getfixturevalue('node').add_vhost(uuid.uuid4().hex)}?results={quote(db.url, safe='')}"
-    use_everything(url)
+    use_everything(url, db)
     assert db.tables() == TIMES[db.kind].keys(), "say when the rows of a new table go"
 
     def left():
@@ -210,6 +213,7 @@ def test_after_all_retentions_every_table_is_back_at_its_size(db, carrier, reque
         rows["parked_count"] = rows.get("parked_count", [])[2:]  # one for each queue of the code
         # One for the store's owner; the worker's own.
         sizes = {"state": 1, "schema_version": 1, "cleaning": 1, "counter": 3, "once": 1, "report": 2, "leader": 2}
+        sizes["job_index"] = 1  # how far it has read
         return {table: found for table, found in rows.items() if len(found) > sizes.get(table, 0)}
 
     def is_clean_but_for_the_worker():

@@ -142,7 +142,7 @@ def a_refused_send_many_has_stored_what_it_says(site: Site) -> None:
                 except leveret.SendManyError as error:
                     stored += error.index
                     break
-            assert sum(queue.ready for queue in app.queues()) == stored
+            assert sum(queue.ready_jobs for queue in app.queues()) == stored
         site.run("purge", "default", "--yes")
 
 
