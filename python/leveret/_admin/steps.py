@@ -227,6 +227,11 @@ def dead_children(client: Client, parents: Mapping[str, str]) -> Iterator[tuple[
                 yield from ((group, child) for _, child in _sent(client, group, "") if child.id in failed)
 
 
+def having_steps(client: Client, jobs: list[str]) -> set[str]:
+    """Return those of the jobs that have stored steps, with one query."""
+    return {gate.job for gate in client.read_gates(jobs=jobs) if gate.name.startswith("job ")}
+
+
 def children_of(client: Client, group: str, limit: int, after: str = "") -> Children:
     """Return children with their states. Raises ValueError if `after` is not what an earlier page gave."""
     found = list(islice(_sent(client, group, after), limit + 1))

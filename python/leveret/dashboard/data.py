@@ -12,7 +12,7 @@ from leveret._admin.learned import learned_by
 from leveret._admin.limits import find_limits
 from leveret._admin.lookup import find_job, look_up
 from leveret._admin.names import main_queue
-from leveret._admin.steps import children_of, steps_of
+from leveret._admin.steps import children_of, having_steps, steps_of
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import shown_id, with_slash
 from leveret.dashboard import job_lists
@@ -191,8 +191,7 @@ class Data:
 
         def ask(client: Client) -> dict[str, Any]:
             page = children_of(client, query["group"], _CHILDREN, query.get("after", ""))
-            gates = client.read_gates(jobs=[child.id for child in page.children])
-            with_steps = {gate.job for gate in gates if gate.name.startswith("job ")}
+            with_steps = having_steps(client, [child.id for child in page.children])
             children = [
                 {
                     "id": self._id_of(client, child.id),
