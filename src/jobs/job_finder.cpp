@@ -7,11 +7,13 @@
 #include <set>
 #include <utility>
 
+#include "base/text.hpp"
 #include "codec/id_since.hpp"
 #include "codec/json_fields.hpp"
 #include "codec/record_lines.hpp"
 #include "jobs/job_history.hpp"
 #include "jobs/live_workers.hpp"
+#include "message/crashes.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
 
@@ -49,6 +51,11 @@ job_state state_in(message_state place) {
   if (place == message_state::ready) return job_state::queued;
   if (place == message_state::delayed) return job_state::scheduled;
   return place == message_state::parked ? job_state::parked : job_state::running;
+}
+
+/// Whether the next worker may make the message's jobs dead, also those that were cancelled before their worker died.
+bool may_end_as_crashed(const message& m) {
+  return (starts_once(m) && m.find_header(kHeaderBegun) != nullptr) || ends_with(m.queue, ".suspects");
 }
 
 bool holds(const live_worker& worker, const browsed_message& held) {
@@ -250,7 +257,7 @@ class look_up {
     view.queue = message.msg.queue;
     view.due = message.msg.due;
     view.finished = 0;
-    if (!job.is_held() && job.is_cancelled()) view.state = job_state::cancelled;
+    if (!job.is_held() && job.is_cancelled() && !may_end_as_crashed(message.msg)) view.state = job_state::cancelled;
   }
 
   /// A purge cannot read an ordered queue that has a consumer, so it may have removed a job without a trace. The fact

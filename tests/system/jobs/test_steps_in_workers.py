@@ -5,12 +5,12 @@ import os
 
 import leveret
 import pytest
-from support.processes import PATIENCE, Worker
+from support.processes import PATIENCE, Worker, until
 
 pytestmark = pytest.mark.more
 
 TASKS = """
-import leveret
+import time, leveret
 app = leveret.App()
 
 @app.task
@@ -19,6 +19,11 @@ def pay(file: str) -> None:
     with open(file, "a") as charges:
         charges.write("x")
     raise ConnectionError
+
+@app.task(max_crashes=1)
+def charge(file: str) -> None:
+    open(file, "w").close()
+    time.sleep(600)
 """
 
 
@@ -31,6 +36,23 @@ def test_a_job_that_was_sent_to_start_only_once_is_not_retried_after_a_step(tmp_
         with pytest.raises(leveret.JobDead):
             job.result(PATIENCE)
     assert charges.read_text() == "x"
+
+
+def test_a_payment_that_is_cancelled_before_its_worker_is_killed_has_one_end(tmp_path):
+    (tmp_path / "tasks.py").write_text(TASKS)
+    url, began = f"sqlite:///{tmp_path}/jobs.db", tmp_path / "began"
+    place = {"cwd": tmp_path, "environment": {**os.environ, "LEVERET_URL": url}}
+    with leveret.App(url) as app:
+        with Worker("tasks:app", **place) as first:
+            job = app.send_task("charge", [str(began)], queue="default", max_crashes=1)
+            until(began.exists, "it has begun")
+            job.cancel()
+            first.process.kill()
+        with Worker("tasks:app", "--queue", "other", **place):
+            until(lambda: any(queue.ready for queue in app.queues()), "its message has returned")
+        assert job.state() == "queued"
+        with Worker("tasks:app", **place), pytest.raises(leveret.JobDead):
+            job.result(PATIENCE)
 
 
 def test_more_coroutines_than_the_store_has_threads_store_their_steps_at_the_same_time(tmp_path):
