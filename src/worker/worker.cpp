@@ -142,7 +142,7 @@ struct worker::state {
 
   /// PostgreSQL leaves connections open when a password changes. Then only those that handlers open later are refused.
   [[nodiscard]] health how_it_is() const {
-    const health own = broker->how_it_is();
+    health own = broker->how_it_is();
     if (own.state != health_state::connected || !handlers) return own;
     for (const std::string& server : servers) {
       if (!handlers->is_refused_by(server_key(server))) continue;
