@@ -22,6 +22,8 @@
 #include "client_handle.hpp"
 #include "codec/text_buffer.hpp"
 #include "gil.hpp"
+#include "handlers/limit_key.hpp"
+#include "message/turns.hpp"
 #include "sent_queue.hpp"
 #include "signature.hpp"
 
@@ -49,7 +51,8 @@ using python_claim = std::optional<std::tuple<std::string, int, std::int64_t>>;
 
 void make_envelope(timed_envelope* self, std::string queue, std::int64_t delay_ms, std::optional<core::unix_ms> at_ms,
                    bool want_results, std::uint32_t shards, const python_claim& claim, std::string ended,
-                   std::uint32_t max_crashes, std::string chosen_id, std::string message_id) {
+                   std::uint32_t max_crashes, std::string chosen_id, std::string message_id,
+                   std::string_view strict_key) {
   new (self) timed_envelope{{std::move(queue)}, {delay_ms, at_ms.value_or(0)}};
   self->to.want_results = want_results;
   self->to.shards = shards;
@@ -57,6 +60,7 @@ void make_envelope(timed_envelope* self, std::string queue, std::int64_t delay_m
   self->to.max_crashes = max_crashes;
   self->to.chosen_id = std::move(chosen_id);
   self->to.id = std::move(message_id);
+  if (!strict_key.empty()) self->to.turn = core::turn_gate(self->to.queue, core::key_text_of_string(strict_key));
   if (!claim) return;
   const auto& [key, until, window_ms] = *claim;
   const bool replaces = until == 3;  // see leveret._options.idempotency.Claim
@@ -66,7 +70,7 @@ void make_envelope(timed_envelope* self, std::string queue, std::int64_t delay_m
 
 bool can_share_message(const timed_envelope& a, const timed_envelope& b) {
   const auto is_alone = [](const core::envelope& e) {
-    return !e.once.key.empty() || !e.chosen_id.empty() || e.max_crashes == 1;
+    return !e.once.key.empty() || !e.chosen_id.empty() || e.max_crashes == 1 || !e.turn.empty();
   };
   const auto common = [](const core::envelope& e) {
     return std::tie(e.queue, e.want_results, e.shards, e.ended, e.max_crashes, e.id);
@@ -183,6 +187,7 @@ nb::dict message_to_python(const core::browsed_message& entry) {
   one["gate_key"] = lossy_text(entry.until.from);
   one["reply"] = lossy_text(entry.msg.reply);
   one["jobs_before"] = entry.jobs_before;
+  one["cost_before"] = entry.cost_before;
   one["more_before"] = entry.more_before;
   one["holder"] = entry.holder;
   one["holder_name"] = entry.holder_name;
@@ -196,7 +201,7 @@ void init_client(nb::module_& m) {
       .def("__init__", &make_envelope, nb::arg("queue"), nb::kw_only(), nb::arg("delay_ms") = 0,
            nb::arg("at_ms") = nb::none(), nb::arg("want_results") = true, nb::arg("shards") = 1,
            nb::arg("claim") = nb::none(), nb::arg("ended") = "", nb::arg("max_crashes") = 0, nb::arg("chosen_id") = "",
-           nb::arg("message_id") = "")
+           nb::arg("message_id") = "", nb::arg("strict_key") = "")
       .def_prop_ro("queue", [](const timed_envelope& self) { return self.to.queue; })
       .def_prop_ro("chosen_id", [](const timed_envelope& self) { return self.to.chosen_id; })
       .def("can_share_message", &can_share_message, nb::arg("other"));

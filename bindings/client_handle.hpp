@@ -31,7 +31,7 @@ class client_handle {
       captured_ = std::make_shared<captured>();
       options.on_publish = [kept = captured_](const core::message& m) {
         const std::lock_guard<std::mutex> lock(kept->mutex);
-        const core::unix_ms delay = m.due == 0 ? 0 : m.due - core::wall_clock_now();
+        const core::unix_ms delay = m.due == 0 || m.due == core::kNeverDue ? 0 : m.due - core::wall_clock_now();
         kept->messages.push_back({m.id, m.queue, delay, std::string(m.data.view())});
       };
     }

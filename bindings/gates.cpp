@@ -19,6 +19,7 @@
 #include "client_handle.hpp"
 #include "encode.hpp"
 #include "gil.hpp"
+#include "handlers/limit_key.hpp"
 #include "sending/children.hpp"
 
 namespace leveret::bindings {
@@ -180,12 +181,39 @@ void init_gates(nb::module_& m, nb::class_<client_handle>& client) {
           },
           nb::arg("gate"), nb::arg("ticket"), "Takes a permit from its holder.")
       .def(
+          "keep_number",
+          [](const client_handle& self, const std::string& gate, const std::string& key, const std::string& digits) {
+            constexpr std::chrono::hours kForever(24 * 366 * 150);
+            core::gate_changes changes;
+            changes.kept.push_back({gate, "numbers", {}, kForever});  // with a job, no program takes it for a limit's
+            changes.entries.push_back({gate, key, digits, true});
+            change(self, changes);
+          },
+          nb::arg("gate"), nb::arg("key"), nb::arg("digits"), "Sets the number of a limit, or removes it.")
+      .def(
+          "apply_numbers",
+          [](const client_handle& self, const names& gates) {
+            core::gate_changes changes;
+            for (const std::string& gate : gates) changes.returned.push_back({gate, {}});
+            change(self, changes);
+          },
+          nb::arg("gates"), "Lets out the jobs that may leave these gates of a limit, whose number has changed.")
+      .def(
           "tell",
           [](const client_handle& self, const std::string& id, const std::string& name, const nb::bytes& value) {
             std::string told = string_of(value);
             without_gil(self, [&](core::client& c) { c.tell(id, name, std::move(told)); });
           },
           nb::arg("id"), nb::arg("name"), nb::arg("value"), "Keeps a value for the job that has this id now.");
+  m.def(
+      "limit_key",
+      [](std::string_view value, std::string_view type) {
+        using core::key_type;
+        return core::key_text(value, type == "uuid"      ? key_type::uuid
+                                     : type == "decimal" ? key_type::decimal
+                                                         : key_type::any);
+      },
+      nb::arg("value"), nb::arg("type"), "Returns the text of a limit's key, given as JSON.");
   m.def("encode_result", &encode_result, nb::arg("value").none(), nb::arg("types").none(), nb::arg("to_builtins"),
         "Writes a value as the result of a job is written: an object with `result` and, if needed, `value_type`.");
   nb::class_<children_handle>(m, "ChildSender", "Sends the children of a job, all or none. For one thread.")

@@ -11,6 +11,7 @@
 #include "codec/text_buffer.hpp"
 #include "gil.hpp"
 #include "message/ordered.hpp"
+#include "sending/once_publisher.hpp"
 #include "sending/ordered_publisher.hpp"
 #include "signature.hpp"
 
@@ -220,6 +221,34 @@ nb::object send_many(const client_handle& self, const line_writer& writer, const
   return b.finish(nb::none());
 }
 
+nb::object send_in_order(const client_handle& self, const nb::iterable& jobs, nb::typed<nb::set, int> duplicates) {
+  const std::shared_ptr<core::client> client = self.get();
+  core::once_batch all(*client);
+  nb::object raised = nb::none();
+  std::exception_ptr failed;
+  try {
+    try {
+      for (const nb::handle job : jobs) {
+        const auto line = nb::cast<nb::bytes>(job[0]);
+        const std::string_view text = bytes_view(line);
+        const core::envelope to = nb::cast<const timed_envelope&>(job[1]).now();
+        const gil_released released;
+        all.add(to, text);
+      }
+    } catch (const nb::python_error& error) {
+      raised = nb::borrow(error.value());
+    }
+    const gil_released released;
+    all.finish();
+  } catch (const std::exception&) {
+    failed = std::current_exception();
+  }
+  const core::once_batch::result sent = all.accepted();
+  for (const std::size_t place : sent.duplicates) duplicates.add(place);
+  return struct_class("SentMany")(messages_to_python(sent.messages), python_error_of(failed), raised,
+                                  sent.accepted_behind);
+}
+
 nb::object send_blocks(const client_handle& self, const nb::iterable& blocks, const timed_envelope& e) {
   batch b(self, e, false);
   for (const nb::handle block : blocks) {
@@ -245,6 +274,10 @@ void init_send_many(nb::class_<client_handle>& client) {
                      "sender: object, key: object) -> leveret._structs.SentMany"),
              "Publishes jobs: tuples, or objects of `args_type`. Calls `sender.accept` if another sender made those. "
              "`key(args, kwargs)` returns a job's ordering key; None if the jobs are not ordered.");
+  client.def("send_in_order", &send_in_order, nb::arg("jobs"), nb::arg("duplicates"),
+             nb::sig("def send_in_order(self, jobs: collections.abc.Iterable[tuple[bytes, Envelope]], "
+                     "duplicates: set[int]) -> leveret._structs.SentMany"),
+             "Publishes the lines of jobs in strict order. `duplicates` gets the places of those that were there.");
   client.def("send_blocks", &send_blocks, nb::arg("blocks"), nb::arg("envelope"),
              nb::sig("def send_blocks(self, blocks: collections.abc.Iterable[tuple[bytes, int]], envelope: Envelope) "
                      "-> leveret._structs.SentMany"),

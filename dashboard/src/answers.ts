@@ -207,6 +207,8 @@ export interface Limit {
   running: number;
   waiting: number;
   oldest: { job: string; since: number }[];
+  is_set: boolean;
+  in_code: number | null;
 }
 
 export interface Limits {

@@ -7,7 +7,10 @@ import { duration, number } from "./words";
 
 const FILTERS = ["name", "key", "waiting"] as const;
 
-const rule = ({ most, per }: Limit): string => number(most) + (per ? ` in ${duration(per)}` : "");
+const rule = ({ most, per, is_set, in_code }: Limit): string =>
+  number(most) +
+  (per ? ` in ${duration(per)}` : "") +
+  (is_set ? ` (set${in_code ? `; code: ${number(in_code)}` : ""})` : "");
 
 function Filters() {
   const apply = (event: Event): void => {
@@ -69,7 +72,7 @@ export function LimitsView() {
                     ) : (
                       <span>
                         {by !== "*" && <span class="muted">{by} </span>}
-                        <code>{key}</code>
+                        {key === null ? "all others" : <code>{key}</code>}
                       </span>
                     ),
                 },

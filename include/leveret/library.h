@@ -83,6 +83,7 @@ typedef struct leveret_send_options {
   int64_t expires_ms;      /* no attempt starts later than this after the send; 0: no limit */
   leveret_string id;       /* the application's own id for the job. Not for batches */
   leveret_string priority; /* `high`, `normal` or `low`; not for ordered jobs */
+  int64_t strict;          /* 1: an ordered job begins only when the one before it has ended, also after retries */
 } leveret_send_options;
 
 struct leveret_library {

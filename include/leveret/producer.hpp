@@ -176,6 +176,12 @@ class LEVERET_VISIBLE_TYPE task_sender {
     key_ = detail::key_text(key);
     return *this;
   }
+  /// A job with a `key` begins only when the one before it has ended, also after retries, and keys never wait for each
+  /// other. The same as `ordered="strict"` in Python. Not with a delay or a priority.
+  LEVERET_HIDDEN task_sender& strict_order() {
+    strict_ = true;
+    return *this;
+  }
   /// If the task already has a job with this key that was sent within the window, `send` stores nothing, and returns
   /// the id of that job. A string or an integer, with at most 255 bytes.
   template <class K>
@@ -408,6 +414,7 @@ class LEVERET_VISIBLE_TYPE task_sender {
     how.expires_ms = expires_.count();
     how.id = detail::said(id_);
     how.priority = detail::said(priority_);
+    how.strict = strict_ ? 1 : 0;
     return how;
   }
 
@@ -417,6 +424,7 @@ class LEVERET_VISIBLE_TYPE task_sender {
   std::string queue_;
   std::int32_t max_retries_ = -1;
   bool keep_results_ = false;
+  bool strict_ = false;
   std::chrono::milliseconds delay_{0};
   std::optional<std::string> key_;
   std::optional<std::string> idempotency_key_;

@@ -239,6 +239,7 @@ class BrowsedMessage(TypedDict):
     headers: dict[str, str]
     data: bytes
     jobs_before: int | None
+    cost_before: int
     more_before: bool
     holder: int
     holder_name: str

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, overload
 
+from leveret._admin import app_limits
 from leveret._base.blocking import in_cell, refuse_in_loop
 from leveret._base.durations import seconds
 from leveret._base.errors import Unsupported
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from typing import Self, Unpack
     from uuid import UUID
 
-    from leveret._admin.info import LimitInfo, QueueInfo, WorkerInfo
+    from leveret._admin.info import QueueInfo, WorkerInfo
     from leveret._admin.job_info import JobInfo
     from leveret._admin.workflow_info import WorkflowInfo
     from leveret._jobs.job import JobState
@@ -293,17 +294,9 @@ class App:
         names = {"default", "native"} | {task.queue for task in self.load().values()}
         return queues(self._connection.client(), sorted(names))
 
-    def limits(self, name: str | None = None) -> Iterator[LimitInfo]:
-        """Yield each key of a limit that has running or waiting jobs, as `leveret limits` shows them.
-
-        They are read in pages while you iterate, because a limit may have millions of keys.
-
-        Args:
-            name: Only the limits with this name. A limit without a name has that of its task.
-        """
-        from leveret._admin.limits import all_limits
-
-        return all_limits(self._connection.client(), name)
+    limits = app_limits.limits
+    set_limit = app_limits.set_limit
+    reset_limit = app_limits.reset_limit
 
     def workers(self) -> list[WorkerInfo]:
         """Return the workers of this broker with what they run, as `leveret inspect workers` shows them.

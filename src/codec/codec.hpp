@@ -251,6 +251,8 @@ void add_correlation_to_record(std::string& record, std::string_view correlation
 void add_ended_to_record(std::string& record, std::string_view queue);
 /// Adds how often the job may crash (kHeaderMaxCrashes), as `max_crashes`. Does nothing if the text is empty.
 void add_max_crashes_to_record(std::string& record, std::string_view most);
+/// Adds the gate of the job's turn (message/turns.hpp), as `turn`. Does nothing if it is empty.
+void add_turn_to_record(std::string& record, std::string_view gate);
 /// Adds when the job died, as `died`.
 void add_time_to_record(std::string& record, unix_ms died);
 
@@ -285,6 +287,7 @@ struct replayed_job {
   std::string plain_headers;  ///< for `kHeaderPlain`, if the record has no task in which to wrap its object
   std::string ended;          ///< the record's `ended`; empty: nobody hears of its end
   std::string max_crashes;    ///< the record's `max_crashes`, the header's text; empty: the worker's counts
+  std::string turn;           ///< the record's `turn`; empty: it is not in strict order
 };
 [[nodiscard]] std::optional<replayed_job> replay_record(std::string_view record);
 

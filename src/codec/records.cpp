@@ -404,6 +404,10 @@ void add_max_crashes_to_record(std::string& record, std::string_view most) {
   if (!most.empty()) add_to_record(record, "max_crashes", most);
 }
 
+void add_turn_to_record(std::string& record, std::string_view gate) {
+  if (!gate.empty()) add_to_record(record, "turn", gate);
+}
+
 void add_time_to_record(std::string& record, unix_ms died) {
   record.pop_back();
   record.append(",\"died\":");
@@ -532,6 +536,7 @@ std::optional<replayed_job> replay_record(std::string_view record) {
   std::string headers;
   for (json::member_scanner members(record); members.next();) {
     if (members.key() == "headers") headers = json::text_of(members.raw_value());
+    if (members.key() == "turn") job.turn = json::text_of(members.raw_value());
     if (members.key() == "correlation_id") job.correlation = json::text_of(members.raw_value());
     if (members.key() == "id" && !json::unescape(members.raw_value(), job.id)) return std::nullopt;
     if (members.key() == "once" && !json::unescape(members.raw_value(), job.claim)) return std::nullopt;

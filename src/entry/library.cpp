@@ -65,7 +65,7 @@ int begin_batch(leveret_producer* producer, const leveret_send_options* options,
     made->how.check_many();
     if (options->want_results == LEVERET_WANT_HERE) made->asking = producer->asking();
     client& to = made->asking ? *made->asking : producer->client();
-    if (made->how.claims()) {
+    if (made->how.claims() || made->how.strict()) {
       made->once = std::make_unique<once_batch>(to);
     } else if (made->how.ordered()) {
       made->ordered = to.start_ordered_batch(made->how.to());
@@ -84,7 +84,7 @@ int add_keyed(leveret_batch* batch, leveret_string key, leveret_string args, lev
     if (batch->once) {
       batch->once->add(batch->how.place(key, batch->line, batch->codec), batch->line);
     } else if (batch->ordered) {
-      batch->ordered->add(batch->how.shard(key), batch->line);
+      batch->ordered->add(shard_of(batch->how.ordering_key(key)), batch->line);
     } else {
       batch->packed->add(batch->line);
     }

@@ -10,10 +10,12 @@
 #include "base/wall_clock.hpp"
 #include "codec/scanner.hpp"
 #include "handlers/abi_text.hpp"
+#include "handlers/limit_key.hpp"
 #include "message/body.hpp"
 #include "message/ordered.hpp"
 #include "message/queue_names.hpp"
 #include "message/shards.hpp"
+#include "message/turns.hpp"
 #include "sending/chosen_id.hpp"
 #include "sending/inherited_headers.hpp"
 #include "sending/once.hpp"
@@ -112,8 +114,13 @@ send_settings::send_settings(const leveret_send_options& options, bool many) {
     check_shards(to_.queue, said.shards);
     to_.shards = said.shards;
   }
-  ordered_ = said.ordered != 0;
-  if (ordered_) check_queue_name(ordered_queue(to_.queue, kOrderedShards - 1));
+  strict_ = said.strict != 0;
+  ordered_ = strict_ || said.ordered != 0;
+  if (ordered_) check_queue_name(strict_ ? strict_queue(to_.queue) : ordered_queue(to_.queue, kOrderedShards - 1));
+  if (strict_ && to_.due != 0) {
+    throw std::invalid_argument("cannot send \"" + task_ +
+                                "\": a job in strict order takes its place now; leave out the delay");
+  }
   key_ = key_text(said.key, "key", task_);
   if (key_) check_takes_key();
   idempotency_key_ = key_text(said.idempotency_key, "idempotency key", task_);
@@ -152,18 +159,19 @@ void send_settings::append_line(std::string& out, std::string_view args, std::st
   }
 }
 
-std::uint32_t send_settings::shard(leveret_string key) const {
+std::string send_settings::ordering_key(leveret_string key) const {
   const std::optional<std::string> own = key_text(key, "key", task_);
   if (!own && !key_) {
     throw std::invalid_argument("cannot send \"" + task_ + "\": it is ordered, and this job has no key; give it one");
   }
-  return shard_of(own ? *own : *key_);
+  return own ? *own : *key_;
 }
 
 envelope send_settings::place(leveret_string key, std::string_view line, line_codec& codec) const {
   envelope to = to_;
   if (ordered_) {
-    to.queue = ordered_queue(to.queue, shard(key));
+    to.queue = strict_ ? strict_queue(to.queue) : ordered_queue(to.queue, shard_of(ordering_key(key)));
+    if (strict_) to.turn = turn_gate(to.queue, key_text_of_string(ordering_key(key)));
     to.shards = 1;
   }
   if (!claims()) return to;

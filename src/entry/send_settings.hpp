@@ -21,6 +21,7 @@ class send_settings {
 
   [[nodiscard]] const std::string& task() const noexcept { return task_; }
   [[nodiscard]] bool ordered() const noexcept { return ordered_; }
+  [[nodiscard]] bool strict() const noexcept { return strict_; }
   /// Whether the jobs have idempotency keys, so that each needs a message of its own.
   [[nodiscard]] bool claims() const noexcept { return idempotency_key_ || to_.once.until != held_until::window; }
   /// The destination, without the keys of single jobs.
@@ -34,10 +35,10 @@ class send_settings {
   /// Appends the job's line and a newline to `out`. Checks it in the same way as a worker, so that no job is sent that
   /// would be dead immediately. Throws std::invalid_argument.
   void append_line(std::string& out, std::string_view args, std::string_view kwargs, line_codec& codec) const;
-  /// The shard of an ordered job. `key` is the job's own key; without data, the key in the options applies. Throws
+  /// The ordering key of a job. `key` is the job's own key; without data, the key in the options applies. Throws
   /// std::invalid_argument.
-  [[nodiscard]] std::uint32_t shard(leveret_string key) const;
-  /// The destination of one job, and its claim. `line` comes from `append_line`. Throws as `shard`, and if an
+  [[nodiscard]] std::string ordering_key(leveret_string key) const;
+  /// The destination of one job, and its claim. `line` comes from `append_line`. Throws as `ordering_key`, and if an
   /// idempotency key is too long.
   [[nodiscard]] envelope place(leveret_string key, std::string_view line, line_codec& codec) const;
 
@@ -47,6 +48,7 @@ class send_settings {
   std::string more_;  // more members for each line, each with a comma in front
   envelope to_;
   bool ordered_ = false;
+  bool strict_ = false;
   std::optional<std::string> key_;
   std::optional<std::string> idempotency_key_;
 };

@@ -95,4 +95,10 @@ std::string key_text(std::string_view value, key_type type) {
   return text.substr(0, kept) + "…" + std::to_string(lasting_hash(text));
 }
 
+std::string key_text_of_string(std::string_view text) {
+  std::string value;
+  json::append_string_lossy(value, text);
+  return key_text(value, key_type::any);
+}
+
 }  // namespace leveret::core

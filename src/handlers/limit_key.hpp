@@ -16,5 +16,7 @@ enum class key_type : std::uint8_t { any, uuid, decimal };
 /// `value` is valid JSON. A string loses its quotes, a number its needless zeros, and the members of objects are
 /// sorted. The text has no control characters. A long one is cut, and gets a hash.
 [[nodiscard]] std::string key_text(std::string_view value, key_type type);
+/// The same for a string itself.
+[[nodiscard]] std::string key_text_of_string(std::string_view text);
 
 }  // namespace leveret::core

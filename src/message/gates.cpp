@@ -3,11 +3,15 @@
 #include <algorithm>
 #include <charconv>
 
+#include "message/priority_order.hpp"
+
 namespace leveret::core {
 namespace {
 
 constexpr std::string_view kStepsGate = "job ";
 constexpr std::string_view kEndsGate = "ends ";
+constexpr std::string_view kLimitGate = "limit ";
+constexpr std::string_view kNumbersGate = "numbers ";
 constexpr std::string_view kGroupReply = "gate:";
 
 std::string with_prefix(std::string_view prefix, std::string_view rest) { return std::string(prefix).append(rest); }
@@ -39,6 +43,23 @@ std::uint32_t gate_condition::cost() const noexcept {
   std::uint32_t permits = 0;
   return read_whole(from, permits) && permits > 0 ? permits : 1;
 }
+
+std::array<job_priority, 3> permit_order::now() const {
+  std::array<job_priority, 3> all = priority_order(state % 10).now();
+  std::stable_partition(all.begin(), all.end(),
+                        [this](job_priority p) { return static_cast<std::uint32_t>(p) + 1 == state / 10; });
+  return all;
+}
+
+number_keys::number_keys(std::string_view limit_gate) {
+  if (!has_prefix(limit_gate, kLimitGate)) return;
+  limit_gate.remove_prefix(kLimitGate.size());
+  const std::size_t key = limit_gate.rfind('\t') + 1;
+  gate = with_prefix(kNumbersGate, limit_gate.substr(0, key));
+  keys = {with_prefix("=", limit_gate.substr(key)), "*"};
+}
+
+bool is_numbers_gate(std::string_view gate) noexcept { return has_prefix(gate, kNumbersGate); }
 
 std::string steps_gate(std::string_view job, unix_ms first_since) {
   return with_prefix(kStepsGate, job) + ' ' + std::to_string(first_since);

@@ -12,9 +12,12 @@
 /// | `sent GROUP` | a group of children: see `sent_children` | |
 /// | `ends GROUP` | how each of them ended, by its id | their parent |
 /// | `limit NAME⇥PER⇥BY⇥KEY` | | jobs that wait for a permit |
+/// | `numbers NAME⇥PER⇥BY⇥` | what `set_limit` has set: see `number_keys` | |
+/// | `order QUEUE⇥00⇥*⇥KEY` | | jobs in strict order that wait for their turn (turns.hpp) |
 /// | `parked QUEUE⇥MESSAGE` | next to RabbitMQ: the jobs that have left that message for a gate | |
 #pragma once
 
+#include <array>
 #include <chrono>
 #include <cstdint>
 #include <map>
@@ -24,6 +27,7 @@
 #include <vector>
 
 #include "message/message.hpp"
+#include "message/queue_names.hpp"
 
 namespace leveret::core {
 
@@ -53,6 +57,17 @@ inline constexpr std::uint32_t kNoLimit = UINT32_MAX;
 [[nodiscard]] std::string ends_gate(std::string_view group);
 /// The group of an `ends_gate`. Empty for other gates.
 [[nodiscard]] std::string_view group_of_gate(std::string_view gate);
+
+/// Where a number may be set for the gate of a limit: at the key `=KEY`, or else at `*`. The value is its digits.
+/// Stores use it instead of the gate's `most`, unless that is kNoLimit. `gate` is empty for other gates than those of
+/// limits.
+struct number_keys {
+  explicit number_keys(std::string_view limit_gate);
+  std::string gate;
+  std::array<std::string, 2> keys;
+};
+/// Its entries are `failed`, so that they can be replaced. An empty value removes an entry, and the gate with the last.
+[[nodiscard]] bool is_numbers_gate(std::string_view gate) noexcept;
 
 /// The reply address of children. Wherever a transport stores a result for it, it also puts the entries of
 /// `ends_of_children` (codec/child_ends.hpp), in the same transaction.
@@ -144,6 +159,10 @@ struct returned_permit {
   std::chrono::milliseconds rest{0};
   /// Adds `most` permits that rest for so long, so that no further job starts until then. Creates the gate.
   std::chrono::milliseconds hold{0};
+
+  /// Without a ticket and `most`, it says that a number was set. If the gate has fewer permits than that, messages that
+  /// wait for the end of a rest give back their permits, and wait in their old places.
+  [[nodiscard]] bool plans_again() const noexcept { return ticket.empty() && most == 0; }
 };
 
 /// What a message waits for, at most until its due time: a number of entries, or an entry with a key from `from` up to
@@ -160,6 +179,23 @@ struct gate_condition {
   /// How many permits a message with a ticket needs. It has no range of keys, so `from` has the digits. Empty: 1.
   [[nodiscard]] std::uint32_t cost() const noexcept;
   void set_cost(std::uint32_t permits) { from = permits == 1 ? std::string() : std::to_string(permits); }
+  /// Likewise, `to` has its `priority_word`.
+  [[nodiscard]] job_priority priority() const noexcept {
+    return to == "high" ? job_priority::high : to == "low" ? job_priority::low : job_priority::normal;
+  }
+};
+[[nodiscard]] constexpr const char* priority_word(job_priority p) noexcept {
+  return p == job_priority::high ? "high" : p == job_priority::low ? "low" : "";
+}
+
+/// Which priority gets a gate's next permit: as `priority_order`, but one whose message did not fit stays first.
+struct permit_order {
+  /// The last digit counts the starts. The one before it is 1 more than the priority that stays first, or 0.
+  std::uint32_t state = 0;
+
+  [[nodiscard]] std::array<job_priority, 3> now() const;
+  void stay(job_priority p) noexcept { state = state % 10 + 10 * (static_cast<std::uint32_t>(p) + 1); }
+  void started() noexcept { state = (state + 1) % 10; }
 };
 
 /// Parks a message with a single job, and creates its queue if necessary.
@@ -175,7 +211,8 @@ struct gate_condition {
 /// **With a ticket** it waits for a permit of `until.gate`, and its due time is kNeverDue. It is dropped if
 /// its ticket has a permit there, or is parked there for the same job. The gate is created if
 /// necessary, and gets the number `most`. A permit is held by a ticket, or it rests until some time. The store lets out
-/// the oldest message that is `ahead`, or else the oldest one, again and again:
+/// the oldest message that is `ahead`, or else the oldest one of the priority that `permit_order` chooses, again and
+/// again:
 ///
 ///  1. If there are more than `most` permits, it ignores so many resting ones, those whose rests end first. They stay
 ///     until then, because a worker of another version may raise `most` again.

@@ -62,6 +62,7 @@ struct message {
   std::uint8_t priority = 0;  ///< reserved
   std::string reply;          ///< the address for results; empty: no results are wanted
   std::vector<header> headers;
+  bool has_its_key = false;  ///< for `publish` only: its claim is reserved already, so the store must not check it
 
   [[nodiscard]] const std::string* find_header(std::string_view name) const {
     for (const header& h : headers) {

@@ -16,6 +16,7 @@ constexpr std::string_view kShardInfix = ".shard.";
 constexpr std::string_view kHigh = ".priority.high";
 constexpr std::string_view kLow = ".priority.low";
 constexpr std::string_view kWithPermit = ".with-permit";
+constexpr std::string_view kStrict = ".strict-order";
 constexpr std::string_view kLarge = ".over-1mib";
 
 std::string_view without(std::string_view text, std::string_view end) noexcept {
@@ -93,6 +94,8 @@ std::string_view without_dead(std::string_view name) noexcept { return without(n
 
 std::string suspects_queue(std::string_view queue) { return joined(queue, kSuspects); }
 
+bool is_suspects_queue(std::string_view queue) noexcept { return ends_with(queue, kSuspects); }
+
 std::string base_queue(std::string_view queue) {
   return std::string(without_priority(without_permit(without(queue, kSuspects))));
 }
@@ -117,7 +120,7 @@ std::string priority_queue(std::string_view queue, std::string_view priority) {
 }
 
 job_priority priority_of(std::string_view queue) noexcept {
-  queue = without_large(queue);
+  queue = without_permit(queue);
   return ends_with(queue, kHigh)  ? job_priority::high
          : ends_with(queue, kLow) ? job_priority::low
                                   : job_priority::normal;
@@ -129,9 +132,17 @@ std::string_view without_priority(std::string_view queue) noexcept {
 
 std::string permit_queue(std::string_view queue) { return joined(queue, kWithPermit); }
 
-bool is_permit_queue(std::string_view queue) noexcept { return ends_with(without_large(queue), kWithPermit); }
+std::string strict_queue(std::string_view queue) { return joined(queue, kStrict); }
 
-std::string_view without_permit(std::string_view queue) noexcept { return without(without_large(queue), kWithPermit); }
+bool is_strict_queue(std::string_view queue) noexcept {
+  return ends_with(without_large(without(queue, kSuspects)), kStrict);
+}
+
+bool is_permit_queue(std::string_view queue) noexcept { return without_permit(queue) != without_large(queue); }
+
+std::string_view without_permit(std::string_view queue) noexcept {
+  return without(without(without_large(queue), kWithPermit), kStrict);
+}
 
 std::string large_queue(std::string_view queue) {
   if (is_large_queue(queue) || is_ordered(queue) || ends_with(queue, kSuspects)) return std::string(queue);
@@ -143,7 +154,7 @@ bool is_large_queue(std::string_view queue) noexcept { return ends_with(queue, k
 std::string_view without_large(std::string_view queue) noexcept { return without(queue, kLarge); }
 
 bool needs_fact(std::string_view queue) noexcept {
-  return is_large_queue(queue) || ends_with(queue, kHigh) || ends_with(queue, kLow);
+  return is_large_queue(queue) || ends_with(queue, kHigh) || ends_with(queue, kLow) || is_strict_queue(queue);
 }
 
 std::string ordered_queue(std::string_view queue, std::uint32_t shard) {

@@ -11,6 +11,8 @@
 /// | `mail.shard.1`, `mail.shard.2`, … | jobs of `mail`, spread over several queues (shards.hpp) |
 /// | `mail.priority.high`, `mail.priority.low` | jobs of `mail` that start before or after the others |
 /// | `mail.with-permit` | jobs of `mail` that wait for a permit of their limit, or have one (gates.hpp) |
+/// | `mail.priority.high.with-permit` | the urgent ones among them |
+/// | `mail.strict-order`, `mail.strict-order.suspects` | jobs of `mail` in strict order (turns.hpp), all their life |
 /// | `mail.over-1mib`, `mail.priority.high.over-1mib`, … | the large messages of these queues (large.hpp) |
 /// | `leveret.ended.shop` | notices of ended jobs, for the application `shop` |
 #pragma once
@@ -57,6 +59,7 @@ void check_queue_name(const std::string& name);
 [[nodiscard]] std::string_view without_dead(std::string_view name) noexcept;
 
 [[nodiscard]] std::string suspects_queue(std::string_view queue);
+[[nodiscard]] bool is_suspects_queue(std::string_view queue) noexcept;
 /// The queue's name as users know it: `mail` for `mail.suspects`, `mail.priority.high` and `mail.with-permit`. Other
 /// names stay unchanged.
 [[nodiscard]] std::string base_queue(std::string_view queue);
@@ -72,8 +75,12 @@ void check_queue_name(const std::string& name);
 [[nodiscard]] std::string_view without_priority(std::string_view queue) noexcept;
 
 [[nodiscard]] std::string permit_queue(std::string_view queue);
+[[nodiscard]] std::string strict_queue(std::string_view queue);
+/// Also true for its suspects.
+[[nodiscard]] bool is_strict_queue(std::string_view queue) noexcept;
+/// A `strict_queue` is one too.
 [[nodiscard]] bool is_permit_queue(std::string_view queue) noexcept;
-/// `mail` for `mail.with-permit`. Other names stay unchanged.
+/// `mail` for `mail.with-permit` and `mail.strict-order`. Other names stay unchanged.
 [[nodiscard]] std::string_view without_permit(std::string_view queue) noexcept;
 
 /// Where the large messages of `queue` wait. All shards share one. Ordered queues and suspects keep their own, because

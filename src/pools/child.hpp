@@ -12,9 +12,9 @@
 
 #include "base/loop.hpp"
 #include "handlers/attempt.hpp"
+#include "message/priority_order.hpp"
 #include "pools/crash_handler.hpp"
 #include "pools/outcome_stream.hpp"
-#include "pools/priority_order.hpp"
 #include "pools/shared_state.hpp"
 
 namespace leveret::core {

@@ -16,8 +16,8 @@
 #include <vector>
 
 #include "handlers/attempt.hpp"
+#include "message/priority_order.hpp"
 #include "pools/pool.hpp"
-#include "pools/priority_order.hpp"
 #include "pools/thread_work.hpp"
 
 namespace leveret::core {

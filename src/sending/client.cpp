@@ -110,6 +110,7 @@ void client::state::hand_over(const envelope& e, std::string_view group, std::st
         "cannot replace a waiting job: " + broker->where() +
         " cannot change its jobs; add ?results=postgresql://… or ?results=sqlite:///… to the URL, for workers too");
   }
+  if (!e.turn.empty()) check_turns();
   if (!e.once.key.empty()) check_claims();
   // Two calls, because a single call with a condition inside would copy the envelope of each job.
   const bool claims_id = !e.chosen_id.empty() && e.once.key.empty() && keeps_results;

@@ -213,6 +213,7 @@ class client {
   friend class child_sender;
   friend class early_ender;
   friend class job_eraser;
+  friend class once_batch;
   std::vector<bool> cancel_only(const std::vector<std::string>& job_ids, bool terminate,
                                 const std::vector<std::string>& message_ids = {});
 

@@ -15,6 +15,7 @@
 #include "codec/scanner.hpp"
 #include "message/claim.hpp"
 #include "message/ids.hpp"
+#include "message/turns.hpp"
 #include "sending/chosen_id.hpp"
 #include "sending/client.hpp"
 #include "sending/client_state.hpp"
@@ -43,12 +44,12 @@ class noted_by_cursor {
   /// Returns the number of values.
   std::size_t note(const std::string& cursor, T value) {
     const std::lock_guard lock(mutex_);
-    all_[cursor] = std::move(value);
+    all_[{cursor.size(), cursor}] = std::move(value);
     return all_.size();
   }
   void forget(const std::string& cursor) {
     const std::lock_guard lock(mutex_);
-    all_.erase(cursor);
+    all_.erase({cursor.size(), cursor});
   }
   std::vector<T> take() {
     const std::lock_guard lock(mutex_);
@@ -60,7 +61,7 @@ class noted_by_cursor {
 
  private:
   std::mutex mutex_;
-  std::map<std::string, T> all_;
+  std::map<std::pair<std::size_t, std::string>, T> all_;  // so that numbers are in their order
 };
 
 /// `result` is a line of results.
@@ -132,9 +133,10 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
   std::this_thread::sleep_for(std::chrono::milliseconds(1));  // so that each `id_since` is after earlier cancellations
   const auto left_out = std::make_shared<noted_by_cursor<std::string>>();
   const auto staying = std::make_shared<noted_by_cursor<std::string>>();
-  // A decision cannot wait for a queue to be declared, so the first large jobs need a second pass.
+  // A decision cannot wait for a queue to be declared, so large jobs and those in strict order need a second pass.
   const auto put_off = std::make_shared<noted_by_cursor<std::string>>();
-  const auto has_large_queue = std::make_shared<std::atomic<bool>>(large_queue(queue) == queue);
+  const auto needed = std::make_shared<noted_by_cursor<std::string>>();
+  const auto has_queues = std::make_shared<std::atomic<bool>>(false);
   const auto decide = [=, meant = meant_dead(ids, all, cursors), &s](const browse_entry& entry) {
     dead_fate fate;
     if (!meant(entry)) return fate;
@@ -142,8 +144,10 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
     if (!job) return fate;
     const unix_ms now = s.events.wall();
     renew_id_since(job->id, job->line, s.ids.for_job(now));
-    const bool large = is_large(job->line += '\n');
-    if (large && !*has_large_queue) {
+    std::string to = job->turn.empty() ? queue : strict_queue(queue);
+    if (is_large(job->line += '\n')) to = large_queue(to);
+    if (to != queue && !*has_queues) {
+      needed->note(to, to);
       put_off->note(entry.cursor, entry.id);
       return fate;
     }
@@ -154,8 +158,9 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
     }
     message m = message_of_replay(*job);
     m.id = make_message_id(now, s.random);  // not after its id_since, as that of a send
-    m.queue = large ? large_queue(queue) : queue;
+    m.queue = to;
     m.due = asked;  // otherwise its wait would be measured from the time in its id
+    if (!job->turn.empty()) ask_for_turn(m, job->turn);
     fate.publish = std::move(m);
     fate.if_succeeded = [left_out, cursor = entry.cursor, id = entry.id] { left_out->note(cursor, id); };
     return fate;
@@ -165,10 +170,10 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
         [&](transport& t, const auto& then) { t.dead().revise_dead(queue, only, watched(decide, progress), then); });
   };
   std::uint64_t removed = pass(all ? std::vector<std::string>() : ids);
-  if (const std::vector<std::string> large = put_off->take(); !large.empty()) {
-    s.prepare({large_queue(queue), 0, 0, false});
-    *has_large_queue = true;
-    removed += pass(large);
+  if (const std::vector<std::string> later = put_off->take(); !later.empty()) {
+    for (const std::string& name : needed->take()) s.prepare({name, 0, 0, false});
+    *has_queues = true;
+    removed += pass(later);
   }
   const std::vector<std::string> succeeded = left_out->take();
   if (had_succeeded != nullptr) had_succeeded->insert(had_succeeded->end(), succeeded.begin(), succeeded.end());

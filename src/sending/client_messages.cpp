@@ -13,6 +13,7 @@
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "message/shards.hpp"
+#include "message/turns.hpp"
 #include "sending/client.hpp"
 #include "sending/client_state.hpp"
 
@@ -193,6 +194,7 @@ message client::state::compose(const envelope& e, std::uint32_t shard, std::stri
     if (e.once.replaces) m.headers.push_back({kHeaderReplaces, m.id});
   }
   if (options.on_publish && e.once.key.empty() && !staged) options.on_publish(m);
+  if (!e.turn.empty()) ask_for_turn(m, e.turn);
   return m;
 }
 

@@ -88,6 +88,10 @@ struct client::state final : message_publisher {
   [[nodiscard]] std::size_t batch_bytes(const envelope& e) const {
     return e.max_crashes == 1 ? 1 : options.batch_bytes;
   }
+  void check_turns() const {
+    if (broker->gates() == nullptr)
+      throw unsupported(keeps_no_gates(broker->where_broker(), "send jobs in strict order").text);
+  }
   void check_open() {
     const std::lock_guard<std::mutex> lock(mutex);
     if (closed) throw leveret::closed("the connection to " + broker->where() + " was closed; open a new one");

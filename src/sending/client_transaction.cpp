@@ -28,7 +28,7 @@ struct packed_jobs {
   std::uint32_t jobs = 0;
 };
 
-bool needs_own_message(const envelope& e) { return !e.once.key.empty() || !e.chosen_id.empty(); }
+bool needs_own_message(const envelope& e) { return !e.once.key.empty() || !e.chosen_id.empty() || !e.turn.empty(); }
 
 /// Puts jobs into messages of up to `most` bytes, in order within each queue. Adds the place of each job to `places`.
 std::vector<packed_jobs> pack_jobs(const std::vector<unsent_job>& jobs, std::size_t most,

@@ -21,9 +21,9 @@ coalescer::coalescer(loop& l, std::size_t batch_bytes, std::chrono::microseconds
 bool coalescer::send(const envelope& e, std::string_view group, std::string_view line, on_sent then) {
   const std::lock_guard<std::mutex> lock(mutex_);
   if (closed_) return false;
-  const bool ordered = is_ordered(e.queue);
+  const bool ordered = is_ordered(e.queue) || !e.turn.empty();
   const bool alone = e.due != 0 || e.priority != 0 || (is_single(e) && !ordered);
-  key_ = e.queue;
+  key_ = e.turn.empty() ? e.queue : e.turn;
   if (!ordered) {
     key_ += e.want_results ? '\x01' : '\x02';
     key_ += group;

@@ -6,7 +6,7 @@
 /// necessary, and a program with a single thread never shares a message.
 ///
 /// An ordered queue has only one message on its way at a time, whatever the group, so that no answer or retry can
-/// change the order of jobs.
+/// change the order of jobs. So has a key in strict order.
 ///
 /// After the answer to a shared message, its senders are about to send again, one after another. So the next message
 /// waits for the same number of jobs, for at most half of the last answer's time. Without this, there would be two
@@ -56,6 +56,7 @@ struct envelope {
   std::string chosen_id{};
   /// The number of jobs in one call, if they have a message of their own; then `id` is the id of that message.
   std::uint32_t jobs = 1;
+  std::string turn{};  ///< the gate at which the single job of the message waits for its turn (turns.hpp); empty: none
 
   /// The same for a large message.
   [[nodiscard]] envelope for_large() const {
@@ -162,7 +163,7 @@ class coalescer {
   void publish_prepared(outboxes::iterator at, bool all);
   /// Whether the job of an envelope needs a message of its own.
   [[nodiscard]] static bool is_single(const envelope& e) noexcept {
-    return !e.once.key.empty() || !e.id.empty() || !e.chosen_id.empty() || e.max_crashes == 1;
+    return !e.once.key.empty() || !e.id.empty() || !e.chosen_id.empty() || e.max_crashes == 1 || !e.turn.empty();
   }
   [[nodiscard]] bool has_full(const outbox& box) const noexcept;
   void hold(outboxes::iterator at, loop::clock::duration quiet, loop::clock::duration longest, std::size_t enough);

@@ -10,6 +10,7 @@
 #include "codec/id_since.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
+#include "message/turns.hpp"
 #include "sending/client_state.hpp"
 #include "transports/consuming_purge.hpp"
 #include "transports/replayed.hpp"
@@ -27,6 +28,11 @@ constexpr unix_ms kGroupBeforeChild = 600'000;
 
 /// The start of the ids that are made in this millisecond.
 std::string ids_of_time(unix_ms time) { return make_message_id(time, system_random()).substr(0, 13); }
+
+bool holds_others_up(const browsed_message& m) {
+  const std::string turn = turn_of(m.msg);
+  return turn.empty() ? permits_of(m.msg) && m.until.gate.rfind("limit ", 0) != 0 : m.until.gate != turn;
+}
 
 }  // namespace
 
@@ -103,7 +109,7 @@ bool early_ender::try_to_take_out(const message_search& search) {
       may_change = may_change && (job.ends || job.may_move());
     }
     if (own.empty()) continue;
-    if (spares_holders_ && wanted_.size() > 1 && permits_of(m) && each.until.gate.rfind("limit ", 0) != 0) {
+    if (spares_holders_ && wanted_.size() > 1 && holds_others_up(each)) {
       if (!std::exchange(has_holder, true)) with_holders_.push_back(search);
       continue;
     }

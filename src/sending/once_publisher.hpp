@@ -1,4 +1,5 @@
 /// Publishes many jobs with idempotency keys, each in its own message, with many messages on their way at a time.
+/// Also jobs in strict order: one transaction stores many of them, and the next waits for it, so that a key has no gap.
 #pragma once
 
 #include <cstdint>
@@ -30,7 +31,8 @@ class once_batch {
   /// not accepted, in the order added. For a job that already existed, its message.
   struct result {
     std::vector<published> messages;
-    std::uint64_t accepted_behind = 0;  ///< accepted jobs behind the first one that was not accepted
+    std::uint64_t accepted_behind = 0;    ///< accepted jobs behind the first one that was not accepted
+    std::vector<std::size_t> duplicates;  ///< the places of the jobs that already existed
   };
   [[nodiscard]] result accepted() const;
 
@@ -39,9 +41,14 @@ class once_batch {
 
   void wait_for_at_most(std::uint64_t on_their_way) const;
   void throw_first_failure() const;
+  void add_in_order(const envelope& e, std::string_view line);
+  void publish_in_order();
 
   client& to_;
   std::shared_ptr<shared_state> shared_;
+  std::vector<message> in_order_;          // of one queue, and not published yet
+  std::vector<std::string> in_order_ids_;  // as `published` has them
+  std::size_t in_order_bytes_ = 0;
 };
 
 }  // namespace leveret::core

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <vector>
 
+#include "codec/caught.hpp"
 #include "codec/codec.hpp"
 #include "codec/id_since.hpp"
 #include "codec/json_fields.hpp"
@@ -12,6 +13,7 @@
 #include "message/crashes.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
+#include "message/turns.hpp"
 
 namespace leveret::core {
 namespace {
@@ -133,8 +135,16 @@ dead_job dead_job_of(const message& m, std::string id, std::string record, unix_
   if (headers != nullptr && member_of(record, "task") == R"("")") add_headers_to_record(record, *headers);
   if (const std::string* const queue = m.find_header(kHeaderEnded)) add_ended_to_record(record, *queue);
   if (const std::string* const most = m.find_header(kHeaderMaxCrashes)) add_max_crashes_to_record(record, *most);
+  add_turn_to_record(record, turn_of(m));
   add_time_to_record(record, now);
   return {base_queue(m.queue), std::move(id), std::move(record)};
+}
+
+parked_message waiting_for_turn(const message& m) {
+  std::string_view data = m.data.view();
+  const std::string_view line = json::take_line(data);
+  const std::string id = json::text_of(member_of(line, "id"));
+  return {m, id.empty() ? make_job_id(m.id, 1) : id, cancellable_since(line), {turn_of(m)}, m.id, 1};
 }
 
 }  // namespace leveret::core

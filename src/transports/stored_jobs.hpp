@@ -7,6 +7,7 @@
 #include <string>
 #include <string_view>
 
+#include "message/gates.hpp"
 #include "message/message.hpp"
 
 namespace leveret::core {
@@ -32,5 +33,8 @@ struct dead_members {
 [[nodiscard]] dead_members read_dead_record(std::string_view record);
 /// A job of `m` that dies now. Its record gets what a replay needs from the message, except the job's claim.
 [[nodiscard]] dead_job dead_job_of(const message& m, std::string id, std::string record, unix_ms now);
+
+/// How a store parks a message that `asks_for_turn`.
+[[nodiscard]] parked_message waiting_for_turn(const message& m);
 
 }  // namespace leveret::core

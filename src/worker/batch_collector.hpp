@@ -14,7 +14,7 @@
 #include <unordered_map>
 #include <vector>
 
-#include "pools/priority_order.hpp"
+#include "message/priority_order.hpp"
 #include "worker/batch_work.hpp"
 #include "worker/consumed_queues.hpp"
 #include "worker/task_search.hpp"

@@ -101,7 +101,10 @@ void consumed_queues::add_priorities() {
   for (const auto& each : queues_) here.insert(each->name);
   const std::size_t before = queues_.size();
   for (const std::string& name : priorities_) {
-    if (here.count(name) == 0 && here.count(without_priority(without_permit(name))) != 0) add_queue(name);
+    const bool suspects = is_suspects_queue(name);
+    const bool belongs =
+        here.count(base_queue(name)) != 0 || (is_permit_queue(name) && here.count(without_permit(name)) != 0);
+    if (here.count(name) == 0 && belongs && (!suspects || is_strict_queue(name))) add_queue(name, nullptr, suspects);
   }
   if (starting_) return;  // `subscribe_next` will handle them
   const std::size_t after = queues_.size();
@@ -116,7 +119,9 @@ void consumed_queues::look_for_priorities(const consumed_queue& queue, const std
       for (const char* const priority : {"low", "high"}) names.push_back(priority_queue(queue.name, priority));
     } catch (const std::invalid_argument&) {  // NOLINT(bugprone-empty-catch): no sender can use so long a name either
     }
-    if (c_.broker.gates() != nullptr) names.push_back(permit_queue(queue.name));
+    if (c_.broker.gates() != nullptr)
+      names.insert(names.end(),
+                   {permit_queue(queue.name), permit_queue(queue.name + ".priority.high"), strict_queue(queue.name)});
     for (std::size_t i = 0, small = names.size(); i < small; ++i) names.push_back(large_queue(names[i]));
     names.push_back(large_queue(queue.name));
   }

@@ -28,7 +28,9 @@ void dropped_limits::follow() {
 
 void dropped_limits::look(const std::function<void()>& then) {
   const auto has_had_limits = [this](const std::string& queue) {
-    return facts_.has_fact(std::string(kPriorityFact) + permit_queue(queue));
+    const std::string name = std::string(kPriorityFact) + queue;
+    return facts_.has_fact(permit_queue(name)) || facts_.has_fact(permit_queue(name + ".priority.high")) ||
+           facts_.has_fact(strict_queue(name));
   };
   const bool has_store = broker_.gates() != nullptr && broker_.index() != nullptr;
   if (!has_store || std::none_of(queues_.begin(), queues_.end(), has_had_limits)) return then();

@@ -172,8 +172,8 @@ void former_queues::warn_if_jobs_wait(const std::string& queue) {
   if (silent_.count(queue) != 0) return;
   const std::string base = without_all_ordered(queue);
   std::vector<std::string> parts = noted_parts(queue);
-  for (const std::string& part :
-       {queue + ".priority.high", queue + ".priority.low", permit_queue(queue), large_queue(queue)}) {
+  for (const std::string& part : {queue + ".priority.high", queue + ".priority.low", permit_queue(queue),
+                                  permit_queue(queue + ".priority.high"), strict_queue(queue), large_queue(queue)}) {
     if (facts_.has_fact(std::string(kPriorityFact) + part)) parts.push_back(part);
   }
   const std::string text = "jobs wait in \"" + queue +

@@ -6,6 +6,7 @@
 #include <string>
 #include <utility>
 
+#include "message/turns.hpp"
 #include "worker/pauses.hpp"
 
 namespace leveret::core {
@@ -17,21 +18,40 @@ constexpr std::chrono::milliseconds kReportStartsEvery{10};
 /// its own, and the settlements of running jobs wait behind these.
 constexpr std::size_t kMaxParking = 2'000;
 
-bool has_ticket(const message& m, const std::string& ticket) {
-  const std::optional<permits> held = permits_of(m);
-  return held && held->ticket == ticket;
-}
-
 bool rests(const returned_permit& permit) { return permit.rest.count() > 0; }
 
 /// Whether this worker has the permit's limit or the job's task, so that jobs which it can run may wait for the permit.
 bool is_wanted(const returned_permit& permit) { return permit.most != 0; }
 
-/// Takes the permits from a job that no running worker is known to accept. It would keep them for minutes.
-void give_up_turn(message& m) {
-  if (!m.rough_due || m.find_header(kHeaderUnknownSince) == nullptr || !permits_of(m)) return;
-  m.queue = origin_of(m);
+/// Takes the permits of limits from a job that no running worker is known to accept. It would keep them for minutes.
+void give_up_limits(message& m) {
+  std::optional<permits> held = permits_of(m);
+  if (!m.rough_due || m.find_header(kHeaderUnknownSince) == nullptr || !held) return;
+  m.queue = held->origin;
   remove_header(m.headers, kHeaderPermit);
+  held->gates.resize(1);
+  if (is_turn_gate(held->gates.front())) m.headers.push_back({kHeaderPermit, permits_text(*held)});
+}
+
+/// The gates whose permits a new message of the plan has under this ticket. Nullopt if there is no such message.
+std::optional<std::vector<std::string>> passed_on(const settlement& s, const std::string& ticket) {
+  for (const message& m : s.publish) {
+    if (std::optional<permits> held = permits_of(m); held && held->ticket == ticket) return std::move(held->gates);
+  }
+  for (std::size_t i = 0; s.gates && i < s.gates->parked.size(); ++i) {
+    std::optional<permits> held = permits_of(s.gates->parked[i].msg);
+    if (!held || held->ticket != ticket) continue;
+    if (!s.gates->parked[i].ticket.empty()) held->gates.pop_back();  // it waits for that one
+    return std::move(held->gates);
+  }
+  return std::nullopt;
+}
+
+/// Where a job of this message waits for a permit, and goes when it has one. A job of low priority is not put behind
+/// the others there, because it would keep its permit from them.
+std::string queue_with_permit(const std::string& base, const message& m) {
+  if (is_strict_queue(m.queue)) return strict_queue(base);
+  return permit_queue(priority_of(origin_of(m)) == job_priority::high ? priority_queue(base, "high") : base);
 }
 
 /// The message with which the only job of a delivery waits or is retried. Null if there is none.
@@ -88,22 +108,23 @@ void limited_jobs::return_permits(planned& plan) {
   const auto held = permits_.find(plan.what.token);
   if (held == permits_.end()) return;
   if (plan.unknown_task && std::any_of(held->second.all.begin(), held->second.all.end(), is_wanted)) {
-    for (message& m : plan.what.publish) give_up_turn(m);
+    for (message& m : plan.what.publish) give_up_limits(m);
   }
   const permits& lasting = held->second.lasting;
-  const auto goes_on = [&lasting](const message& m) { return has_ticket(m, lasting.ticket); };
-  const auto waits_on = [&goes_on](const parked_message& p) { return goes_on(p.msg); };
-  if (std::any_of(plan.what.publish.begin(), plan.what.publish.end(), goes_on)) return;
-  gate_changes& gates = plan.what.changed_gates();
-  if (std::any_of(gates.parked.begin(), gates.parked.end(), waits_on)) return;
-  message* const next = lasting.gates.empty() ? nullptr : next_message(plan);
+  const std::optional<std::vector<std::string>> passed = passed_on(plan.what, lasting.ticket);
+  // Only a job in strict order keeps its ticket when it gives up permits.
+  if (passed && (passed->empty() || !is_turn_gate(passed->front()))) return;
+  message* const next = passed || lasting.gates.empty() ? nullptr : next_message(plan);
   if (next != nullptr) next->headers.push_back({kHeaderPermit, permits_text(lasting)});
   for (returned_permit permit : held->second.all) {
+    if (passed ? std::count(passed->begin(), passed->end(), permit.gate) > 0
+               : next != nullptr && is_turn_gate(permit.gate))
+      continue;
     const bool stays = next != nullptr && std::count(lasting.gates.begin(), lasting.gates.end(), permit.gate) > 0;
     if (stays) permit.ticket.clear();  // its gate still learns the number of permits
     if (!plan.began) permit.rest = {};
     note_rest(permit.rest - c_.settings.longer_rest);
-    gates.returned.push_back(std::move(permit));
+    plan.what.changed_gates().returned.push_back(std::move(permit));
   }
 }
 
@@ -163,23 +184,23 @@ bool limited_jobs::note_hold(const rate_hold& hold) {
   return true;
 }
 
-// The job keeps its turn, and the permits that it has taken up to the held rate. The later ones serve other keys too.
+// The job keeps its place, and the permits that it has taken up to the held rate. The later ones serve other keys too.
 bool limited_jobs::put_off(consumed_queue& queue, const delivery& d) {
   const unix_ms now = c_.events.wall();
   const unix_ms until = holds_.any(now) ? limits_.held_until(d.msg, holds_, c_.returner) : 0;
   if (until <= now) return false;
   std::optional<permits> held = permits_of(d.msg);
   const auto is_held = [&](const std::string& gate) { return holds_.end_of(gate) > now; };
-  const bool has_turn = held && std::any_of(held->gates.begin(), held->gates.end(), is_held);
-  if (!has_turn && limits_.must_wait(d.msg, c_.returner)) return false;
+  const bool has_permit = held && std::any_of(held->gates.begin(), held->gates.end(), is_held);
+  if (!has_permit && limits_.must_wait(d.msg, c_.returner)) return false;
   planned plan = plan_return_as_new(d, now, c_.random, c_.returner);
-  for (; has_turn && !is_held(held->gates.back()); held->gates.pop_back()) {
+  for (; has_permit && !is_held(held->gates.back()); held->gates.pop_back()) {
     plan.what.changed_gates().returned.push_back({held->gates.back(), held->ticket});
   }
   for (message& m : plan.what.publish) {
     m.due = until;
     for (header& h : m.headers) {
-      if (has_turn && h.name == kHeaderPermit) h.value = permits_text(*held);
+      if (has_permit && h.name == kHeaderPermit) h.value = permits_text(*held);
     }
   }
   if (until - now <= c_.settings.settling.retries.backoff_cap.count()) plan.last_retry_due = until;
@@ -190,7 +211,7 @@ bool limited_jobs::put_off(consumed_queue& queue, const delivery& d) {
 void limited_jobs::park_next() {
   while (!to_park_.empty() && (c_.stopping || (parking_ < kMaxParking && !announcing_))) {
     consumed_queue& queue = *to_park_.front().queue;
-    const std::string name = permit_queue(queue.base_name());
+    const std::string name = queue_with_permit(queue.base_name(), to_park_.front().what.msg);
     if (!c_.stopping && !queues_.is_announced(name)) return announce(name);
     const limited_delivery next = std::move(to_park_.front());
     to_park_.pop_front();

@@ -6,6 +6,7 @@
 #include "codec/caught.hpp"
 #include "codec/foreign.hpp"
 #include "message/queue_names.hpp"
+#include "message/turns.hpp"
 #include "settling/waits.hpp"
 
 namespace leveret::core {
@@ -18,7 +19,8 @@ std::string_view line_at(const message& m, const std::vector<std::uint32_t>& off
 /// The index of the limit for which a job must wait next, or the number of limits if it has all permits.
 std::size_t next_limit(const std::vector<std::string>& wanted, const std::optional<permits>& held) {
   if (!held) return 0;
-  const std::vector<std::string>& has = held->gates;
+  const std::vector<std::string> has(held->gates.begin() + (is_turn_gate(held->gates.front()) ? 1 : 0),
+                                     held->gates.end());
   const auto is_held = [&has](const std::string& gate) { return std::find(has.begin(), has.end(), gate) != has.end(); };
   if (std::all_of(wanted.begin(), wanted.end(), is_held)) return wanted.size();
   // After a deployment has changed the limits, it starts again. Another order could deadlock.
@@ -76,6 +78,7 @@ planned task_limits::plan_parking(const delivery& d, const std::string& queue, u
   const message& m = d.msg;
   const std::vector<std::uint32_t> offsets = split_lines(m.data.view());
   const std::optional<permits> held = offsets.size() == 2 ? permits_of(m) : std::nullopt;
+  const std::string turn = turn_of(m);
   std::vector<parked_message> parked;
   std::vector<std::uint32_t> others;
   std::vector<std::chrono::milliseconds> spans;
@@ -98,17 +101,19 @@ planned task_limits::plan_parking(const delivery& d, const std::string& queue, u
     p.job = has_id ? std::string(who.id) : make_job_id(p.msg.id, 1);  // as the worker will know it
     p.since = cancellable_since(line);
     p.until.gate = wanted[next];
-    p.ticket = held && next > 0 ? held->ticket : p.msg.id;
+    p.ticket = held && (next > 0 || !turn.empty()) ? held->ticket : p.msg.id;
     const auto is_next = [&p](const task_limit& each) { return each.gates == limit_of_gate(p.until.gate); };
     const task_limit& limit = *std::find_if(task->limits.begin(), task->limits.end(), is_next);
     p.most = limit.most;
     p.until.set_cost(limit.cost_of(line, job.foreign).value_or(1));
+    p.until.to = priority_word(priority_of(origin_of(m)));
     p.ahead = m.find_header(kHeaderResumes) != nullptr;
     if (p.ahead) p.msg.headers.push_back({kHeaderResumes, "1"});
     if (const std::string* const since = m.find_header(kHeaderUnknownSince)) {  // or it would be returned forever
       p.msg.headers.push_back({kHeaderUnknownSince, *since});
     }
     wanted.resize(next + 1);
+    if (!turn.empty()) wanted.insert(wanted.begin(), turn);
     p.msg.headers.push_back({kHeaderPermit, permits_text({p.ticket, origin_of(m), std::move(wanted)})});
     if (std::find(spans.begin(), spans.end(), limit.per) == spans.end()) spans.push_back(limit.per);
   }
@@ -150,14 +155,14 @@ permit_returns task_limits::returns_of(const delivery& d, const permits& held, l
   permit_returns returns{{}, {held.ticket, held.origin, {}}};
   for (const std::string& gate : held.gates) {
     const auto lasts = [&gate](const task_limit& own) { return own.until_end && own.gates == limit_of_gate(gate); };
-    if (task != nullptr && std::any_of(task->limits.begin(), task->limits.end(), lasts)) {
+    if (is_turn_gate(gate) || (task != nullptr && std::any_of(task->limits.begin(), task->limits.end(), lasts))) {
       returns.lasting.gates.push_back(gate);
     }
     returned_permit& back = returns.all.emplace_back(returned_permit{gate, held.ticket});
     if (const auto found = by_gates_.find(limit_of_gate(gate)); found != by_gates_.end()) {
       back.most = found->second->most;
       back.rest = found->second->per;
-    } else if (task != nullptr) {
+    } else if (task != nullptr && !is_turn_gate(gate)) {
       back.most = kNoLimit;  // a deployment has removed the limit
     }
   }

@@ -76,7 +76,8 @@ const std::string* settler::route_large(settlement& s, const consumed_queue& fro
     const bool large = is_large(m.data.view());
     if (large) m.queue = large_queue(m.queue);
     // A large job that has become small may be the first small one of its priority.
-    if ((large || from.large) && needs_fact(m.queue) && !queues_.is_announced(m.queue)) unknown = &m.queue;
+    if ((large || from.large || is_strict_queue(m.queue)) && needs_fact(m.queue) && !queues_.is_announced(m.queue))
+      unknown = &m.queue;
   };
   const bool replaces = !s.final && !s.publish.empty();
   if (replaces && from.large) s.publish.front().queue = from.name;

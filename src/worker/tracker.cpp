@@ -139,7 +139,9 @@ void tracker::set_aside(consumed_queue& queue, const delivery& d, redelivery_act
   if (action == redelivery_action::dead_crashed) {
     return settler_.move_on(queue, d, plan_crashed(d, crashes_of(d), c_.returner));
   }
-  const std::string suspects = suspects_queue(queue.base_name());  // one for all shards
+  // One for all shards. Older workers read it too, and would end a strict order.
+  const std::string suspects =
+      suspects_queue(is_strict_queue(queue.name) ? strict_queue(queue.base_name()) : queue.base_name());
   const bool singles = action == redelivery_action::split_into_singles;
   if (singles) {
     c_.log.log(LEVERET_WARNING, "split_suspect", d.msg.id, "took its worker down again; its jobs go on one by one");

@@ -26,6 +26,7 @@ class random_changes {
 
   [[nodiscard]] texts all_gates() const {
     texts all = limits_;
+    for (const std::string& limit : limits_) all.push_back(core::number_keys(limit).gate);
     for (const test_group& group : groups_) all.insert(all.end(), {group.steps, group.ends});
     return all;
   }
@@ -36,6 +37,15 @@ class random_changes {
 
   gate_changes next() {
     gate_changes changes;
+    if (below(8) == 0) {
+      const std::string& limit = pick(limits_);
+      const core::number_keys at(limit);
+      const std::string digits = below(2) == 0 ? "" : std::to_string(unit_of(limit) * (1 + below(6)));
+      changes.kept.push_back({at.gate, "numbers"});
+      changes.entries.push_back({at.gate, at.keys.at(below(2)), digits, true});
+      changes.returned.push_back({limit, {}});
+      return changes;
+    }
     if (below(8) == 0) {
       const test_group& group = pick(groups_);
       changes = group.opening(2);
@@ -77,6 +87,7 @@ class random_changes {
       changes.parked.push_back(wanting_permit(queue, limit, unit_of(limit) * (1 + below(4)), new_job()));
       if (unit_of(limit) > 1) changes.parked.back().until.set_cost(1 + below(15));
       changes.parked.back().ahead = what % 3 == 0;
+      changes.parked.back().until.to = core::priority_word(static_cast<core::job_priority>(below(3)));
       tickets_.push_back({limit, changes.parked.back().ticket});
     } else {
       const auto at = tickets_.begin() + below(std::min<std::size_t>(tickets_.size(), 4));
@@ -118,6 +129,14 @@ texts state_of(side& s, const texts& gates, const texts& queues) {
   return lines;
 }
 
+std::vector<std::uint64_t> places_of(side& s, const std::string& job) {
+  std::vector<std::uint64_t> places;
+  for (const core::browsed_message& p : browse_parked(s, {}, job).entries) {
+    if (p.jobs_before) places.insert(places.end(), {*p.jobs_before, p.cost_before});
+  }
+  return places;
+}
+
 class random_gates : public conformance {};
 
 // `--gtest_repeat=100 --gtest_shuffle` tries other seeds.
@@ -152,6 +171,8 @@ TEST_P(random_gates, changes_give_the_same_gates_and_deliveries_as_on_memory) {
                 std::tie(wanted.earlier, wanted.opening, wanted.detail));
     }
     ASSERT_EQ(state_of(s, gates, queues), state_of(expected, gates, queues));
+    const std::string job = random.some_job();
+    ASSERT_EQ(places_of(s, job), places_of(expected, job));
   }
   for (const std::string& gate : gates) EXPECT_EQ(entry_texts(s, {gate}), entry_texts(expected, {gate}));
   const std::uint64_t count = expected.must_stats(queues[0]).running.value_or(0);

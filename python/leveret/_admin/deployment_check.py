@@ -14,17 +14,17 @@ from leveret._admin.argument_check import ArgumentCheck
 from leveret._admin.jobs import job_of, messages
 from leveret._admin.limits import LIMIT
 from leveret._admin.lookup import has_place
-from leveret._admin.names import is_notice, is_ordered, main_queue
+from leveret._admin.names import STRICT, is_notice, is_ordered, main_queue
 from leveret._admin.queue_notes import ALL_ORDERED, DECLARED, notes_of
 from leveret._admin.queues import known_queues
 from leveret._admin.versions import highest_versions, versions_at
 from leveret._admin.wording import counted
 from leveret._admin.workers import workers
 from leveret._base.clock import now
-from leveret._base.durations import milliseconds
 from leveret._base.errors import Unsupported
 from leveret._base.job_ids import shown_id
 from leveret._jobs.states import FINISHED
+from leveret._options.limits import gates_of
 from leveret._tasks.registry import ordered_queues
 from leveret._tasks.schedule import application_of
 from leveret._tasks.spec import spec_of
@@ -243,22 +243,28 @@ class DeploymentCheck:
     def _moved(self, queue: str) -> dict[str, _Fault]:
         """Return a fault for each ordered task whose new jobs would overtake those in this queue."""
         what = "new jobs would overtake them, because the task has another queue; let them finish before you move it"
+        if (kind := "strict" if STRICT in queue else is_ordered(queue)) is False:
+            return {}
         return {
             task: _Fault("order_not_kept", what)
-            for task in self._specs.keys() & self._former.get(_as_declared(queue), set())
-            if is_ordered(queue) and self._specs[task].settings.ordered and self._queues[task] != main_queue(queue)
+            for task, spec in self._specs.items()
+            if spec.settings.ordered not in {False, kind}
+            or (
+                spec.settings.ordered
+                and task in self._former.get(_as_declared(queue), ())
+                and self._queues[task] != main_queue(queue)
+            )
         }
 
     def _rate(self, job: _Job) -> _Fault | None:
         """Return a fault if the job waits for a rate that its task no longer has."""
         if not job.gate.startswith(LIMIT) or job.line.task not in self._arguments:
             return None
-        name, per, by, _ = job.gate.removeprefix(LIMIT).rsplit("\t", 3)
-        for limit in self._specs[job.line.task].policy.limits:
-            key = limit.key or limit.header or ""
-            same_gate = (limit.name or job.line.task, "*" if key and limit.name else key) == (name, by)
-            if same_gate and limit.per and milliseconds(limit.per, "per") == int(per):
-                return None
+        name, per, _ = job.gate.removeprefix(LIMIT).split("\t", 2)
+        if job.gate.startswith(
+            tuple(gates_of(each, job.line.task) for each in self._specs[job.line.task].policy.limits)
+        ):
+            return None
         what = (
             "they would go on waiting for a rate that the task no longer has; after the deployment, run leveret limits "
             f"release --name {shlex.quote(name)}"

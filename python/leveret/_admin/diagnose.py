@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.structs import replace
 
 from leveret._admin.jobs import NEVER, Job, browse
-from leveret._admin.limits import LIMIT, key_at, span
+from leveret._admin.limits import LIMIT, TURN, key_at, span
 from leveret._admin.lookup import CUT_SHORT, hook_errors, look_up
 from leveret._admin.names import is_notice, is_ordered, is_side_queue, main_queue, priority_queue
 from leveret._admin.pauses import paused_queues
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from leveret._admin.jobs import Message, Outcome
-    from leveret._admin.limits import LimitInfo, Permit
+    from leveret._admin.limits import Key, Permit
     from leveret._admin.pauses import PausedQueue
     from leveret._admin.queues import QueueStats
     from leveret._admin.steps import Group
@@ -135,7 +135,8 @@ def why(
     if isinstance(job, Job) and message is not None and job.state == "parked":
         if message.gate.startswith(LIMIT):
             return _of_limit(client, message, discreet=discreet)
-        return _of_wait(client, message, 0 if discreet else depth, discreet=discreet)
+        explain = _of_turn if message.gate.startswith(TURN) else _of_wait
+        return explain(client, message, 0 if discreet else depth, discreet=discreet)
     running = workers(client)
     for at, worker in enumerate(running if discreet else ()):
         jobs = (each if each.id == shown_id(view.id) else replace(each, id=_other(each.id)) for each in worker.running)
@@ -382,11 +383,24 @@ def _of_child(client: Client, group: Group, depth: int, *, discreet: bool) -> st
     return ""
 
 
+def _of_turn(client: Client, message: Message, depth: int, *, discreet: bool) -> str:
+    key = key_at(client, message.gate, 1)
+    if key is None or not key.permits or key.permits[0].ticket == message.id:
+        return "Its turn has just come."
+    first, before = shown_id(key.permits[0].job), counted((message.jobs_before or 0) + 1, "job")
+    reason = why(client, first, main_queue(message.queue), depth=depth - 1) if depth else None
+    return (
+        f"It waits for its turn behind {'more than ' if message.more_before else ''}{before} of its key"
+        f"{'' if discreet else f' {key.info.key}'}. The one in front is {_other(first, discreet=discreet)}"
+        f"{f': {reason[0].lower()}{reason[1:]}' if reason else '.'}"
+    )
+
+
 def _of_limit(client: Client, message: Message, *, discreet: bool) -> str:
     key = key_at(client, message.gate, _NAMED)
     if key is None:
         return "It has just got the permit of its limit."
-    rule = _rule(key.info, discreet=discreet)
+    rule = _rule(key, discreet=discreet)
     if message.due < NEVER:
         return f"It waits for its limit: {rule}. It may start {_moment(message.due)}."
     before = message.jobs_before or 0
@@ -399,17 +413,22 @@ def _of_limit(client: Client, message: Message, *, discreet: bool) -> str:
     if not any(name in worker.main_queues for worker in running) and not stats_of(client, message.queue)[0].consumers:
         return f'{said} No worker takes jobs from its queue "{name}"{_others(running)}. {_start(name)}'
     if key.info.per and key.info.most:
-        turns = before // key.info.most + 1
+        own = int(message.gate_key or 1)
+        cost = (message.cost_before or before * own) + own
+        turns = before // max(1, key.info.most * (before + 1) // cost) + 1  # only whole jobs fit into a span
         return f"{said} At this rate it starts in about {duration(max(1, turns * key.info.per))}, or later."
     return said + _of_permits(client, key.permits, key.info.running, running, discreet=discreet)
 
 
-def _rule(limit: LimitInfo, *, discreet: bool) -> str:
+def _rule(key: Key, *, discreet: bool) -> str:
     """Describe a limit: at most 2 of export run for customer 17."""
+    limit = key.info
     by = "key" if limit.by == "*" else limit.by
-    key = "" if by is None else f" for each {by}" if discreet else f" for {by} {limit.key}"
+    whose = "" if by is None else f" for each {by}" if discreet else f" for {by} {limit.key}"
     verb = ("start" if limit.per else "run") + ("s" if limit.most == 1 else "")
-    return f"at most {limit.most or 0:,} of {limit.name} {verb}{f' in {span(limit.per)}' if limit.per else ''}{key}"
+    most = f"{limit.most or 0:,}" + ("" if key.cost is None else " units" if key.cost == "*" else f" {key.cost}")
+    said = f"at most {most} of {limit.name} {verb}{f' in {span(limit.per)}' if limit.per else ''}{whose}"
+    return f"{said} (set at run time; the code has {key.in_code:,})" if key.is_set else said
 
 
 def _of_permits(client: Client, oldest: list[Permit], held: int, running: list[WorkerReport], *, discreet: bool) -> str:

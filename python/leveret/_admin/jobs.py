@@ -234,8 +234,9 @@ class Message(msgspec.Struct, frozen=True):
     gate: str
     """Where it is parked: see `src/message/gates.hpp`."""
     gate_key: str
-    """The first key of the entries for which it waits there."""
+    """The first key of the entries for which it waits there, or its cost at a limit."""
     reply: str = ""
+    cost_before: int = 0
 
     @property
     def waits_for(self) -> str:
@@ -243,7 +244,7 @@ class Message(msgspec.Struct, frozen=True):
         kind, _, name = self.gate.partition(" ")
         if kind == "told":
             return "answer:" + self.gate_key.partition("\n")[0]
-        if kind == "limit":
+        if kind in {"limit", "order"}:
             return "limit:" + name.rsplit("\t", 3)[0]
         if self.gate_key.startswith(WOKEN):
             return "sleep:" + self.gate_key.removeprefix(WOKEN)

@@ -16,6 +16,10 @@ if TYPE_CHECKING:
 
 LIMIT = "limit "
 """The names of the gates of limits begin with this."""
+TURN = "order "
+"""The same for the keys of jobs in strict order. Lists show each as a limit of one job until its end."""
+NUMBERS = "numbers "
+"""The same for the gates with the numbers that were set: see `number_keys` in `src/message/gates.hpp`."""
 
 _PAGE = 1000
 _NO_LIMIT = 2**32 - 1
@@ -37,7 +41,7 @@ class LimitInfo(NamedTuple):
     by: str | None
     """The parameter or header that gives the key. `*` for a named limit, whose tasks may differ. None without a key."""
     key: str | None
-    """The key as JSON, a text without its quotes. It is cut after 200 bytes. None if the limit has no key."""
+    """The key as JSON, a text without quotes, cut after 200 bytes. None without a key, or for all other keys."""
     running: int
     """How many jobs run, or are about to. A job gives back the permit of a rate when it starts."""
     waiting: int
@@ -67,6 +71,10 @@ class Key(NamedTuple):
     """When its oldest parked job began to wait for it. None if no job is parked, or the store cannot tell."""
     cost: str | None = None
     """As for `at_most`. `*` for a named limit, whose tasks may differ."""
+    is_set: bool = False
+    """Whether `set_limit` has given it its number."""
+    in_code: int | None = None
+    """The number that workers declare. None if the key is not in use."""
 
     @property
     def waited(self) -> float:
@@ -77,7 +85,7 @@ class Key(NamedTuple):
         """Return it as `leveret limits --json` prints it."""
         oldest = [{"job": shown_id(permit.job), "since": permit.since} for permit in self.permits]
         more = {"until": self.until, "cost": self.cost, "oldest": oldest, "waiting_since": self.waiting_since}
-        return {**self.info._asdict(), **more}
+        return {**self.info._asdict(), **more, "is_set": self.is_set, "in_code": self.in_code}
 
 
 class LeftOut(NamedTuple):
@@ -97,26 +105,29 @@ def span(seconds: float) -> str:
 
 def key_at(client: Client, gate: str, holders: int = _HOLDERS) -> Key | None:
     """Return the key of a gate; None if it is not in use."""
-    return next(map(_read, client.read_gates([gate], holders=holders)), None)
+    return next(_with_numbers(client, client.read_gates([gate], holders=holders)), None)
 
 
 def keys(client: Client, name: str | None = None, key: str | None = None, holders: int = 1) -> Iterator[Key]:
     """Yield the keys that are in use page by page: of all limits, or with a limit's name or with a value."""
-    for limit in _limits(client, name):
+    for limit in limits_at(client, name):
         yield from _keys(client, limit, key, holders, _PAGE, "in_use")
 
 
 def all_limits(client: Client, name: str | None) -> Iterator[LimitInfo]:
-    """Yield the keys that have running or waiting jobs."""
-    return (info for info, *_ in keys(client, name) if info.running or info.waiting)
+    """Yield the keys that have running or waiting jobs, and then the others whose number was set."""
+    yield from (info for info, *_ in keys(client, name) if info.running or info.waiting)
+    for numbers in limits_at(client, name, [NUMBERS]):
+        yield from (each.info for each in _idle_keys(client, numbers, None, _PAGE))
 
 
 def longest_waits(client: Client) -> dict[str, float]:
     """Return by the name of each limit in use how many seconds its oldest parked job has waited, over all keys."""
-    since = {limit.partition("\t")[0]: 0 for limit in _limits(client, None)}
-    for limit in client.read_gates(prefix=LIMIT, choice="longest_wait") if since else ():
-        since[limit.name.removesuffix("\t")] = limit.waiting_since
-    return {name.removeprefix(LIMIT): _seconds_since(at) for name, at in since.items()}
+    since = {limit.partition("\t")[0]: 0 for limit in limits_at(client, None)}
+    for prefix in {name[: len(LIMIT)] for name in since}:
+        for limit in client.read_gates(prefix=prefix, choice="longest_wait"):
+            since[limit.name.removesuffix("\t")] = limit.waiting_since
+    return {name.partition(" ")[2]: _seconds_since(at) for name, at in since.items()}
 
 
 def _seconds_since(time: int | None) -> float:
@@ -126,7 +137,7 @@ def _seconds_since(time: int | None) -> float:
 def find_limits(  # noqa: PLR0913 - each is named at the call
     client: Client, *, names: Sequence[str], key: str | None, waiting: bool, most: int, patience: float
 ) -> tuple[list[Key], list[LeftOut]]:
-    """Return the keys that have running or waiting jobs, and the limits that may have more.
+    """Return the keys that have jobs or a number that was set, and the limits that may have more.
 
     Args:
         client: The connection.
@@ -140,10 +151,13 @@ def find_limits(  # noqa: PLR0913 - each is named at the call
     found: list[Key] = []
     left_out: list[LeftOut] = []
     page, choice = min(most + 1, _PAGE), "waiting" if waiting else "in_use"
-    for limit in (limit for name in dict.fromkeys(names) or [None] for limit in _limits(client, name)):
+    kinds = (LIMIT, TURN) if waiting else (LIMIT, TURN, NUMBERS)
+    for limit in (limit for name in dict.fromkeys(names) or [None] for limit in limits_at(client, name, kinds)):
         search, room = Search(patience), most
-        for looked_at, each in enumerate(_keys(client, limit, key, _HOLDERS, page, choice)):
-            fits = each.info.waiting or (each.info.running and not waiting)
+        is_idle = limit.startswith(NUMBERS)
+        listed = _idle_keys(client, limit, key, page) if is_idle else _keys(client, limit, key, _HOLDERS, page, choice)
+        for looked_at, each in enumerate(listed):
+            fits = is_idle or each.info.waiting or (each.info.running and not waiting)
             if (room == 0) if fits else search.over:
                 left_out.append(LeftOut(each.info.name, "limit" if fits else "time", looked_at))
                 break
@@ -155,13 +169,28 @@ def find_limits(  # noqa: PLR0913 - each is named at the call
     return found, left_out
 
 
-def _limits(client: Client, name: str | None) -> Iterator[str]:
+def limits_at(client: Client, name: str | None, kinds: Sequence[str] = (LIMIT, TURN)) -> Iterator[str]:
     """Yield for each limit what the names of its gates begin with. It takes one question for each."""
-    prefix, after = LIMIT if name is None else f"{LIMIT}{name}\t", ""
-    while client.abilities().keeps_gates and (first := client.read_gates(prefix=prefix, after=after, limit=1)):
-        limit = first[0].name.rpartition("\t")[0]
-        yield f"{limit}\t"
-        after = f"{limit}\n"  # behind all of its keys
+    for kind in kinds if client.abilities().keeps_gates else ():
+        prefix, after = kind if name is None else f"{kind}{name}\t", ""
+        while first := client.read_gates(prefix=prefix, after=after, limit=1):
+            limit = first[0].name.rpartition("\t")[0]
+            yield f"{limit}\t"
+            after = f"{limit}\n"  # behind all of its keys
+
+
+def _idle_keys(client: Client, numbers: str, key: str | None, page: int) -> Iterator[Key]:
+    """Yield the numbers of a limit that no key in use shows: that for all keys, and those of keys without jobs."""
+    limit, first, more = LIMIT + numbers.removeprefix(NUMBERS), "", True
+    while more:
+        entries, more = client.read_entries(numbers, [] if key is None else [f"={key}"], first, page)
+        gates = client.read_gates([limit + name[1:] for name, *_ in entries])
+        in_use = {gate.name for gate in gates if gate.held or gate.waiting}
+        for name, digits, *_ in entries:
+            idle, first, page = key_of(limit + name[1:]), f"{name}\0", _PAGE
+            if limit + name[1:] not in in_use or (name == "*" and idle.info.by):
+                info = idle.info._replace(most=int(digits), key=None if name == "*" else name[1:])
+                yield idle._replace(info=info, is_set=True)
 
 
 def _keys(client: Client, limit: str, key: str | None, holders: int, page: int, choice: str) -> Iterator[Key]:  # noqa: PLR0913, PLR0917 - two callers
@@ -171,24 +200,31 @@ def _keys(client: Client, limit: str, key: str | None, holders: int, page: int, 
     after = ""
     while True:
         gates = client.read_gates(prefix=limit, after=after, limit=page, holders=holders, choice=choice)
-        yield from map(_read, gates)
+        yield from _with_numbers(client, gates)
         if len(gates) < page:
             return
         after, page = gates[-1].name, _PAGE
 
 
-def _read(gate: Gate) -> Key:
-    name, per, by, key = gate.name.removeprefix(LIMIT).rsplit("\t", 3)
+def key_of(gate: str) -> Key:
+    """Return what the name of a gate says."""
+    name, per, by, key = gate.partition(" ")[2].rsplit("\t", 3)
     by, _, cost = by.partition(" cost=")
-    permits = [Permit(gate.name, *holder) for holder in gate.holders]
-    since = min(filter(None, [gate.planned_since, gate.waiting_since]), default=None)
-    info = LimitInfo(
-        name,
-        None if gate.most == _NO_LIMIT else gate.most,
-        int(per) / 1000 or None,
-        by or None,
-        key if by else None,
-        gate.running,
-        gate.waiting + gate.planned,
-    )
-    return Key(info, permits, "end" if per == _UNTIL_END else None, since, cost or None)
+    info = LimitInfo(name, None, int(per) / 1000 or None, by or None, key if by else None, 0, 0)
+    return Key(info, [], "end" if per == _UNTIL_END else None, cost=cost or None)
+
+
+def _with_numbers(client: Client, gates: list[Gate]) -> Iterator[Key]:
+    """Yield the keys of gates that belong to one limit."""
+    names = ["=" + gate.name.rpartition("\t")[2] for gate in gates]
+    numbers: dict[str, int] = {}
+    if gates and gates[0].name.startswith(LIMIT):
+        at = NUMBERS + gates[0].name.removeprefix(LIMIT).removesuffix(names[0][1:])
+        numbers = {each[0]: int(each[1]) for each in client.read_entries(at, ["*", *names], limit=_PAGE + 1)[0]}
+    for gate, name in zip(gates, names, strict=True):
+        key, in_code = key_of(gate.name), None if gate.most == _NO_LIMIT else gate.most
+        number = in_code and numbers.get(name, numbers.get("*"))
+        info = key.info._replace(most=number or in_code, running=gate.running, waiting=gate.waiting + gate.planned)
+        permits = [Permit(gate.name, *holder) for holder in gate.holders]
+        since = min(filter(None, [gate.planned_since, gate.waiting_since]), default=None)
+        yield Key(info, permits, key.until, since, key.cost, bool(number), in_code)

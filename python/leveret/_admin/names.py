@@ -1,14 +1,18 @@
 """The names of a broker's queues.
 
 People name a main queue. At the broker it may have parts: its shards, its ordered queues, those of other priorities,
-that of limited jobs, those of large jobs, and its suspects queue.
+those of limited jobs and of jobs in strict order, those of large jobs, and its suspects queue.
 """
 
 from __future__ import annotations
 
 import re
 
-_PART = re.compile(r"\.(?:shard\.\d+|ordered\.(?:\d+|\*)|priority\.(?:high|low)|with-permit|suspects)$")
+_PART = re.compile(
+    r"\.(?:shard\.\d+|ordered\.(?:\d+|\*)|(?:priority\.(?:high|low)|strict-order)(?:\.with-permit|\.suspects)?"
+    r"|with-permit|suspects)$"
+)
+STRICT = ".strict-order"
 _ORDERED = re.compile(r"\.ordered\.\d+$")
 _LARGE = ".over-1mib"
 _SUSPECTS = ".suspects"
@@ -55,8 +59,8 @@ def without_large(name: str) -> str:
 
 
 def is_side_queue(name: str) -> bool:
-    """Tell whether a queue is for another priority, or for limited or large jobs. The main queue has its dead."""
-    return name.endswith((".priority.high", ".priority.low", ".with-permit", _LARGE))
+    """Tell whether a queue is for another priority, or limited, strict or large jobs. Its dead are elsewhere."""
+    return name.endswith((".priority.high", ".priority.low", ".with-permit", STRICT, STRICT + _SUSPECTS, _LARGE))
 
 
 def suspects_queue(name: str) -> str:
@@ -71,7 +75,7 @@ def is_suspects(name: str) -> bool:
 
 def without_suspects(name: str) -> str:
     """Return the queue that has the dead jobs of a suspects queue. Other names stay as they are."""
-    return name.removesuffix(_SUSPECTS)
+    return name.removesuffix(STRICT + _SUSPECTS).removesuffix(_SUSPECTS)
 
 
 def dead_queue(name: str) -> str:

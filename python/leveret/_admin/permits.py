@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING
 
 from leveret._admin.jobs import DeadJob
-from leveret._admin.limits import LIMIT, key_at, keys
+from leveret._admin.limits import LIMIT, TURN, key_at, keys
 from leveret._admin.names import main_queue, suspects_queue
 from leveret._admin.pauses import paused_queues
 from leveret._admin.queues import maybe
@@ -30,7 +30,7 @@ _MOST_REPORTED = 100
 
 def uses_gates(client: Client) -> bool:
     """Tell whether some job is under a limit, or has steps or children."""
-    prefixes = (LIMIT, "job ") if client.abilities().keeps_gates else ()
+    prefixes = (LIMIT, TURN, "job ") if client.abilities().keeps_gates else ()
     return any(client.read_gates(prefix=prefix, limit=1) for prefix in prefixes)
 
 

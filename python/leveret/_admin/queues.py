@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from leveret import _core
 from leveret._admin.jobs import browse, sent
 from leveret._admin.names import (
+    STRICT,
     is_notice,
     is_side_queue,
     large_queue,
@@ -263,10 +264,13 @@ def shards(client: Client, name: str) -> list[str]:
 
 def side_queues(client: Client, name: str) -> list[str]:
     """Return the queues in which the limited, urgent, unimportant and large jobs of a queue wait, if there are any."""
-    names = [permit_queue(name)] if client.abilities().keeps_gates else []
+    at_gates = [permit_queue(name), permit_queue(priority_queue(name, "high")), name + STRICT]
+    names = at_gates if client.abilities().keeps_gates else []
     names += [priority_queue(name, priority) for priority in ("high", "low")]
     names += [large_queue(each) for each in (name, *names)]
-    return [stats.name for one in names for stats in maybe(client, one)]
+    found = [stats.name for one in names for stats in maybe(client, one)]
+    suspects = maybe(client, suspects_queue(name + STRICT)) if any(STRICT in one for one in found) else []
+    return [*found, *(stats.name for stats in suspects)]
 
 
 def _all_beside(client: Client, name: str) -> list[QueueStats]:

@@ -83,7 +83,7 @@ class OldDead:
         found: set[str] = set()
         for settings in {task.queue: spec_of(task).settings for task in self._app.load().values()}.values():
             found.update(_core.shard_queue(settings.queue, shard) for shard in range(settings.shards))
-            if settings.ordered:
+            if settings.ordered is True:
                 found.update(ordered_queue(settings.queue, shard) for shard in range(_core.ordered_shards))
         found.update(queue for worker in reports(self._client) for queue in worker.queues)
         return found

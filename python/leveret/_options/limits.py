@@ -149,6 +149,13 @@ def checked_limits(value: Any, name: str) -> tuple[Limit, ...]:
     return found
 
 
+def gates_of(limit: Limit, task: str) -> str:
+    """Return what the names of a limit's gates begin with: see `src/handlers/task_limit.hpp`."""
+    by, cost = (each and ("*" if limit.name else each) for each in (limit.key or limit.header or "", limit.cost))
+    per = "00" if limit.until else milliseconds(limit.per or 0, "per")
+    return f"limit {limit.name or task}\t{per}\t{by}{f' cost={cost}' if cost else ''}\t"
+
+
 def described_limits(limits: tuple[Limit, ...], function: Callable[..., Any]) -> dict[str, Any]:
     """Return the member of a task's signature from which workers read its limits: see `src/handlers/task_limit.hpp`."""
     from leveret._options.job_values import described_value

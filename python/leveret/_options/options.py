@@ -110,7 +110,7 @@ class SendOptions(_PythonOptions, total=False):
     at: datetime | None
     """When workers may start the jobs, instead of `delay`: a datetime with a time zone. A past time means now."""
     key: str | int | UUID | None
-    """The ordering key of these jobs, instead of the declared one. Only for tasks with `ordered=True`."""
+    """The ordering key of these jobs, instead of the declared one. Only for `ordered` tasks."""
     idempotency_key: str | int | UUID | None
     """If a job of this task was sent with the same key within the window, `send` stores nothing and returns that job.
 
@@ -174,7 +174,7 @@ class DefaultSettings(CommonSettings, _PythonOptions, total=False):
     If several jobs run in the process, it blames the one during which the process grew most.
     """
     limit: Limit | Sequence[Limit] | None
-    """How many jobs run or start over all workers: `at_most(…)`, or a list of them. Not for `ordered` tasks.
+    """How many jobs run or start over all workers: `at_most(…)`, or a list of them. Not with `ordered=True`.
 
     As a default of an app, it applies to each Python task that has no `limit` of its own. `limit=[]` turns it off.
     """
@@ -185,6 +185,12 @@ def _queue(value: Any, name: str) -> str:
     if not isinstance(value, str):
         raise TypeError(f"{name} must be a str, not {type(value).__name__}")
     return value.encode(errors="backslashreplace").decode()  # a lone surrogate becomes a text that is refused
+
+
+def _ordered(value: Any, name: str) -> Any:
+    if type(value) is not bool and value != "strict":
+        raise TypeError(f'{name} must be True or False, or "strict", not {value!r}')
+    return value
 
 
 def _bool(value: Any, name: str) -> bool:
@@ -294,7 +300,7 @@ CHECKS: dict[str, tuple[str, Callable[[Any, str], Any]]] = {
     "max_crashes": ("max_crashes", partial(_count, least=1)),
     "max_retries": ("max_retries", _count),
     "memory_limit": ("memory_limit", _size),
-    "ordered": ("ordered", _bool),
+    "ordered": ("ordered", _ordered),
     "priority": ("priority", _priority),
     "queue": ("queue", _queue),
     "reject_on": ("reject_on", _exceptions),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from leveret._options.headers import NO_HEADERS
 from leveret._options.idempotency import Once
@@ -30,7 +30,7 @@ class Settings(NamedTuple):
     deadline_ms: int | None = None
     expires_ms: int | None = None
     want_results: bool = True
-    ordered: bool = False
+    ordered: bool | Literal["strict"] = False
     key: KeyOf | None = None
     """Returns the ordering key of a job. None if each send must give it in `options`."""
     once: Once | None = None
@@ -98,6 +98,7 @@ class Settings(NamedTuple):
             max_crashes=self.max_crashes,
             chosen_id=chosen_id,
             message_id=message,
+            strict_key=key if key and self.ordered == "strict" else "",
         )
 
     def destination(self, key: str | None = None) -> tuple[str, int]:
@@ -108,7 +109,7 @@ class Settings(NamedTuple):
 
         if key is None:
             return _core.priority_queue(self.queue, self.priority), 1
-        return _core.ordered_queue(self.queue, key), 1
+        return f"{self.queue}.strict-order" if self.ordered == "strict" else _core.ordered_queue(self.queue, key), 1
 
     def writer(self, compiled: Compiled) -> LineWriter:
         """Return the object that writes jobs as JSON."""
@@ -152,6 +153,7 @@ class Settings(NamedTuple):
         if "key" in changes and not new.ordered:
             raise ValueError("key= is only for tasks that are declared with ordered=True")
         _check_replace(new)
+        _check_strict(new)
         if new.priority != "normal":
             if new.ordered:
                 raise ValueError(
@@ -167,8 +169,18 @@ class Settings(NamedTuple):
 
         _core.check_queue_name(self.queue)
         _core.check_shards(self.queue, max(0, min(self.shards, 2**31)))
-        if self.ordered:
+        if self.ordered == "strict":
+            _core.check_queue_name(self.destination("")[0])
+        elif self.ordered:
             _core.check_queue_name(f"{self.queue}.ordered.{_core.ordered_shards - 1}")
+
+
+def _check_strict(settings: Settings) -> None:
+    if settings.ordered == "strict" and (settings.delay_ms or settings.at_ms):
+        raise ValueError(
+            "a job in strict order takes its place when it is sent, so it cannot have delay= or at=; let it sleep with "
+            "job.sleep(), or let a delayed job send it"
+        )
 
 
 def _check_replace(settings: Settings) -> None:

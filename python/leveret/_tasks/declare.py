@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypedDict, TypeVar, cast, overload
 from weakref import WeakKeyDictionary
 
 from leveret._base.durations import milliseconds
@@ -52,8 +52,11 @@ class _OwnSettings(TypedDict, total=False):
 class NativeSettings(CommonSettings, _OwnSettings, total=False):
     """The keyword arguments of `App.native` and `leveret.native`: how the jobs of a C++ task are sent."""
 
-    ordered: bool | None
-    """With True, jobs with the same `key` run one after another in the order sent, with any number of workers."""
+    ordered: bool | Literal["strict"] | None
+    """With True, jobs with the same `key` run one after another in the order sent, with any number of workers.
+
+    With `"strict"`, a job also keeps its turn through retries and waits, and keys never wait for each other.
+    """
 
 
 class TaskSettings(NativeSettings, DefaultSettings, total=False):
@@ -67,7 +70,7 @@ class TaskSettings(NativeSettings, DefaultSettings, total=False):
     catch_cancel: bool | None
     """With True, a workflow that is cancelled or expires runs again to undo its work, after its children have ended.
 
-    Its first unfinished call then raises `JobCancelled` or `JobExpired`. Not for `ordered` tasks.
+    Its first unfinished call then raises `JobCancelled` or `JobExpired`. Not with `ordered=True`.
     """
 
 
@@ -267,10 +270,10 @@ def _check_limits(policy: Policy, settings: Settings, function: Any, name: str, 
     """Raise ValueError if a task cannot have its limits. If they are not its `own`, they are the app's default."""
     other = "" if own else "; the limit is a default of the app, and limit=[] turns it off for this task"
     for limit in policy.limits:
-        if settings.ordered:
+        if settings.ordered is True:
             raise ValueError(
                 "an ordered task cannot have a limit, because its jobs would overtake each other; leave out limit=, or "
-                f"use at_most(1, key=...) instead of ordered=True if their order does not matter{other}"
+                f'use ordered="strict"{other}'
             )
         for setting, parameter in (("key", limit.key), ("cost", limit.cost)):
             try:
@@ -281,10 +284,10 @@ def _check_limits(policy: Policy, settings: Settings, function: Any, name: str, 
 
 
 def _check_catch(policy: Policy, settings: Settings) -> None:
-    if policy.catches_cancel and settings.ordered:
+    if policy.catches_cancel and settings.ordered is True:
         raise ValueError(
             "an ordered task cannot have catch_cancel=True, because later jobs would overtake its undo; leave one out, "
-            'or use at_most(1, key=..., until="end") instead of ordered=True'
+            'or use ordered="strict"'
         )
 
 

@@ -206,4 +206,4 @@ def has_schedules(app: AnyApp) -> bool:
 def ordered_queues(*apps: AnyApp) -> list[str]:
     """Return the queues of the apps' ordered tasks."""
     tasks = [task for app in apps for task in list(app.load().values())]  # another thread may declare a task
-    return sorted({task.queue for task in tasks if spec_of(task).settings.ordered})
+    return sorted({task.queue for task in tasks if spec_of(task).settings.ordered is True})

@@ -78,6 +78,7 @@ class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
     """After how many crashes the job is dead; 0 uses the worker's setting."""
     unread: bool = False
     """Whether it is a row of a table that cannot be read now. It sends nothing, and keeps its state."""
+    strict_key: str = ""
 
     @property
     def when(self) -> When:
@@ -99,6 +100,7 @@ class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
             max_crashes=self.max_crashes,
             chosen_id=chosen_id,
             message_id=message,
+            strict_key=self.strict_key,
         )
 
     def body(self, now: int, line: str = "") -> bytes:
@@ -215,7 +217,7 @@ def define(name: str, when: When, job: Args[Any]) -> Definition:
     assert job.sender is not None  # noqa: S101 - for the type checker: it was checked
     spec = spec_of(job.sender)
     settings = spec.settings
-    queue, shards = settings.destination(spec.ordering_key(job.positional, job.keywords))
+    queue, shards = settings.destination(key := spec.ordering_key(job.positional, job.keywords))
     if settings.delay_ms or settings.at_ms:
         raise ValueError(f'cannot schedule "{name}": its job has a delay; leave out delay= and at=')
     if settings.transaction is not None and settings.transaction.required:
@@ -249,6 +251,7 @@ def define(name: str, when: When, job: Args[Any]) -> Definition:
         application=application_of(spec.app) if seen else ANYBODYS,
         ended=ended,
         max_crashes=max_crashes,
+        strict_key=key if key and settings.ordered == "strict" else "",
         **_due(when),
     )
 

@@ -297,7 +297,8 @@ class Sender(Generic[P, C]):
         duplicates: set[int] = set()
         ones: Iterator[OneSend] | None = None
         have_ids, jobs = _begin_with_id(jobs)
-        if have_ids or (settings.once is not None and settings.once.claims):
+        is_strict = settings.ordered == "strict"
+        if have_ids or is_strict or (settings.once is not None and settings.once.claims):
             ones = self._each_prepared(jobs)
         elif spec.sending:
             ones, jobs = self._prepared_many(jobs)
@@ -305,6 +306,9 @@ class Sender(Generic[P, C]):
             from leveret._tasks.publishing import send_once
 
             send = partial(send_once, client, ones, duplicates, want_results=settings.want_results)
+            if is_strict:
+                send = partial(client.send_in_order, ((one.line(), one.envelope) for one in ones), duplicates)
+                queue = settings.destination("")[0]
             eager = connection.eager_sends
             done = send() if eager is None else eager.send(send)
         elif settings.ordered:

@@ -182,7 +182,9 @@ def signature(  # noqa: PLR0913 - all that is signed
     fields = (
         b"leveret-message-1",
         id.encode(),
-        re.sub(r"(\.priority\.(high|low))?(\.with-permit)?(\.suspects|\.over-1mib)?$", "", queue).encode(),
+        re.sub(
+            r"(\.priority\.(high|low))?(\.with-permit|\.strict-order)?(\.suspects|\.over-1mib)?$", "", queue
+        ).encode(),
         reply.encode(),
         *(said.get(name, "").encode() for name in SIGNED_HEADERS),
         *([said[CLAIM_HEADER].encode()] if CLAIM_HEADER in said else []),

@@ -33,7 +33,7 @@ _TIMED_OUT = b'{"timed_out":true}'
 def check_may_wait(steps: Steps, doing: str) -> None:
     """Raise if the job cannot wait here, whether or not it would have to."""
     if steps.run.is_ordered:
-        why = "its queue is ordered, so later jobs would wait behind this one; send a job of another task that waits"
+        why = 'its queue is ordered, so jobs of other keys would wait behind this one; declare it ordered="strict"'
         raise final(Unsupported(f'cannot {doing} in "{steps.run.job.task}": {why}'))
     if (step := inside_step.get()) is not None:
         why = "its function would run again after the wait; move the wait out of the step"

@@ -98,7 +98,7 @@ def policies(queues: Sequence[str], version: tuple[int, int], longest_job: float
     wanted = [Policy("leveret", r"^leveret\.", spread, queues=own)]
     for queue in queues:
         name = re.escape(queue).replace(r"\-", "-")
-        parts = r"\.(shard|ordered)\.[0-9]+|\.priority\.(high|low)|\.with-permit"
+        parts = r"\.(shard|ordered)\.[0-9]+|\.priority\.(high|low)|(\.priority\.high)?\.with-permit|\.strict-order"
         pattern = rf"^{name}({parts})?(\.dead|\.suspects|\.over-1mib)?$"
         names = tuple(queue + ending for ending in _ENDINGS)
         wanted.append(Policy(f"leveret.{queue}", pattern, {**spread, **held}, queues=names))

@@ -56,7 +56,7 @@ def _ago(_context: click.Context, parameter: click.Parameter, value: str | None)
     return round(max(0.0, now - seconds) * 1000)
 
 
-def _known_tasks(target: str | None) -> dict[str, Any]:
+def known_tasks(target: str | None, needed_for: str = "the names of positional arguments") -> dict[str, Any]:
     """Return the tasks of an app, by default of that which `leveret worker` would run here."""
     from leveret._programs.loading import default_app, load_app
 
@@ -66,7 +66,7 @@ def _known_tasks(target: str | None) -> dict[str, Any]:
             return load_app(target).load() if target else {}
     except (Error, ImportError, TypeError, ValueError) as error:
         why = _common.plain(" ".join(str(error).split()))
-        print(f"warning: the names of positional arguments are unknown: {why}", file=sys.stderr)
+        print(f"warning: {needed_for} are unknown: {why}", file=sys.stderr)
         return {}
 
 
@@ -84,7 +84,7 @@ def filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
         meant = Filter(**{name: given.pop(name) for name in ("tasks", "contains", "error", "older", "newer")})
         if is_named(meant.contains):
             given["url"] = config.url(given["url"])  # the import may change the environment
-            meant = meant._replace(known=_known_tasks(given.get("target")))
+            meant = meant._replace(known=known_tasks(given.get("target")))
         return function(*args, meant=meant, **given)
 
     for option in (

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from leveret._admin import permits
+from leveret._admin.limit_numbers import set_number
 from leveret._admin.limits import find_limits, span
 from leveret._admin.wording import counted
 from leveret._base.durations import duration
@@ -15,6 +16,8 @@ from leveret._base.job_ids import shown_id
 from leveret.cli import _common, _search
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from leveret._admin.limits import Key
 
 __all__ = ["command"]
@@ -46,7 +49,7 @@ def command(
     """Show how many jobs run and are parked under each limit, for each of its keys.
 
     `running` counts the jobs that run, or are about to; for a limit until the end, all that have begun. `oldest` is
-    how long the oldest parked job has waited for the limit. A key appears only while it has running or parked jobs.
+    how long the oldest parked job has waited for the limit. A key appears while it has jobs, or a number that was set.
     """
     if ctx.invoked_subcommand is not None:
         # Otherwise a filter or a URL in front of `release` would be ignored.
@@ -79,12 +82,58 @@ def _row(key: Key) -> list[Any]:
     unit = "" if key.cost is None else " of cost" if key.cost == "*" else f" {key.cost}"
     most = "-" if info.most is None else f"{info.most:,}{unit}" + (f" in {span(info.per)}" if info.per else "")
     waited = duration(key.waited) if key.waiting_since else None
-    row = [info.name, most + (" until end" if key.until else ""), info.by, info.key, info.running, info.waiting, waited]
+    most += " until end" if key.until else ""
+    most += "" if not key.is_set else f" (set; code: {key.in_code:,})" if key.in_code else " (set)"
+    shown = "(all others)" if info.by and info.key is None else info.key
+    row = [info.name, most, info.by, shown, info.running, info.waiting, waited]
     if not key.permits:
         return [*row, None, None]
     oldest = key.permits[0]
     age = time.time() - oldest.since / 1000
     return [*row, shown_id(oldest.job), f"{duration(age)} ago" if age >= 0 else f"in {duration(-age)}"]
+
+
+def _which_limit(function: Callable[..., None]) -> Callable[..., None]:
+    """Add the options of `set` and `reset`."""
+    options = [
+        click.option("--key", metavar="KEY", help="Only this key. Default: all keys without a number of their own."),
+        click.option(
+            "--per", metavar="DURATION", help="Of several limits with the name, that with this span, or none."
+        ),
+        click.option("--cost", metavar="PARAMETER", help="Likewise that with this cost, or none."),
+        click.option("--until", type=click.Choice(["end", "none"]), help="Likewise that until the end, or the other."),
+        click.option("--by", metavar="PARAMETER", help="Likewise that with this parameter or header as key, or none."),
+        click.option("--app", "target", metavar="MODULE:APP", help="The app with the limit. Default: that of workers."),
+    ]
+    for option in reversed([_common.url_option, *options, _common.as_json]):
+        function = option(function)
+    return function
+
+
+@command.command("set", epilog="Example: leveret limits set model 500000 --key acme")
+@click.argument("name")
+@click.argument("most", metavar="NUMBER", type=int)
+@_which_limit
+def set_limit(**given: Any) -> None:
+    """Give the limit NAME another number than that of the code, also for parked jobs, until it is reset."""
+    _change(**given)
+
+
+@command.command("reset", epilog="Example: leveret limits reset model --key acme")
+@click.argument("name")
+@_which_limit
+def reset_limit(**given: Any) -> None:
+    """Remove the number that was set for the limit NAME."""
+    _change(most=None, **given)
+
+
+def _change(name: str, most: int | None, key: str | None, url: str | None, as_json: bool, **which: str | None) -> None:
+    _common.refuse_blanks("key")
+    tasks = _search.known_tasks(which.pop("target"), "the limits of the app")
+    chosen = {word: None if value == "none" else value for word, value in which.items() if value is not None}
+    set_number(_common.existing_broker(url, grace=5.0), tasks.values(), name, most, key, chosen)
+    said = f"{name}{'' if key is None else f' for {key}'} is {'reset' if most is None else f'set to {most:,}'}"
+    _common.report(url, {"name": name, "key": key, "most": most}, _common.plain(said), as_json=as_json)
 
 
 @command.command("release", epilog="Example: leveret limits release --name export --key 17 --yes")

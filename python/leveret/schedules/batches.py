@@ -106,7 +106,8 @@ def pack(sending: Iterable[Sending], noted: Mapping[str, Burst]) -> list[Packet]
     together: dict[tuple[str, int, _Route], list[Sending]] = {}
     for each in sending:
         definition = each.entry.definition
-        if each.chosen or definition.once or definition.max_crashes == 1 or ".ordered." in definition.queue:
+        is_ordered = definition.strict_key or ".ordered." in definition.queue
+        if each.chosen or definition.once or definition.max_crashes == 1 or is_ordered:
             packets.append(Packet(each.message, [each]))
             continue
         burst = noted.get(definition.name)

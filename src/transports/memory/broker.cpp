@@ -6,8 +6,10 @@
 
 #include "base/wall_clock.hpp"
 #include "message/queue_names.hpp"
+#include "message/turns.hpp"
 #include "transports/in_place.hpp"
 #include "transports/replayed.hpp"
+#include "transports/stored_jobs.hpp"
 
 namespace leveret::core::memory {
 namespace {
@@ -243,7 +245,11 @@ publish_outcome accept(connection& c, message m, unix_ms now, touched_queues& to
       store_result(c, std::move(*again), now, true);
     }
   }
-  if (b.ids.insert(id_key(m)).second) {
+  if (asks_for_turn(m)) {
+    gate_changes joining;
+    joining.parked.push_back(waiting_for_turn(m));
+    change_gates(c, std::move(joining), now, touched);
+  } else if (b.ids.insert(id_key(m)).second) {
     store(b, *q, std::move(m), now, true);
     touched.add(*q);
   }

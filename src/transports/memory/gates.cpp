@@ -4,9 +4,11 @@
 #include <iterator>
 #include <tuple>
 
+#include "base/text.hpp"
 #include "codec/child_ends.hpp"
 #include "message/ids.hpp"
 #include "transports/memory/broker.hpp"
+#include "transports/place_at_gate.hpp"
 
 namespace leveret::core::memory {
 namespace {
@@ -72,6 +74,25 @@ bool is_met(gates& all, const gate_condition& until) {
   return first != g->entries.end() && first->first < until.to;
 }
 
+/// The number of permits that applies.
+std::int64_t most_of(gates& all, const std::string& name, const gate& g) {
+  const number_keys at(name);
+  const gate* const numbers = g.most == kNoLimit ? nullptr : find_gate(all, at.gate);
+  for (const std::string& key : at.keys) {
+    if (numbers == nullptr || numbers->entries.count(key) == 0) continue;
+    return parse_number<std::uint32_t>(numbers->entries.at(key).value).value_or(g.most);
+  }
+  return g.most;
+}
+
+/// The gate must have a waiting message.
+std::uint64_t next_waiting(gate& g) {
+  for (const job_priority p : g.order.now()) {
+    if (g.ahead.empty() && !g.by_priority[p].empty()) return *g.by_priority[p].begin();
+  }
+  return *g.ahead.begin();
+}
+
 bool was_cancelled(const broker& b, const std::string& job, unix_ms since) {
   const auto found = b.cancelled_at.find(job);
   return found != b.cancelled_at.end() && found->second >= since;
@@ -87,6 +108,11 @@ class gate_change {
   std::optional<std::string> put(gate_entry entry) {
     gate* const g = find_gate(all_, entry.gate);
     if (g == nullptr) return std::nullopt;
+    if (entry.value.empty() && is_numbers_gate(entry.gate)) {
+      g->failed -= g->entries.erase(entry.key);
+      if (g->entries.empty()) remove_gate(all_, entry.gate);
+      return std::nullopt;
+    }
     const auto [at, is_new] = g->entries.try_emplace(entry.key);
     if (!is_new && (!at->second.failed || g->sealed)) return at->second.value;
     if (!is_new) --g->failed;
@@ -114,7 +140,8 @@ class gate_change {
       for (const auto& [ticket, permit] : g->held) end_wait(back.gate, permit.holder);
     }
     if (back.most != 0) g->most = back.most;
-    if (back.hold.count() > 0) g->add_rest(now_ + back.hold.count(), g->most);
+    if (back.hold.count() > 0) g->add_rest(now_ + back.hold.count(), most_of(all_, back.gate, *g));
+    if (back.plans_again()) plan_again(back.gate, *g);
     limits_.insert(back.gate);
     const auto held = g->held.find(back.ticket);
     if (held == g->held.end()) return;
@@ -146,8 +173,8 @@ class gate_change {
     if (!leaves && !p.ticket.empty()) {
       gate& g = all_.by_name[p.until.gate];
       g.most = p.most;
-      g.waiting.insert(number);
-      if (p.ahead) g.ahead.insert(number);
+      p.until.entries = p.stored_entries();
+      g.begin_wait(number, p.until);
       limits_.insert(p.until.gate);
     }
     all_.parked.emplace(number, parked_job{std::move(p.job), p.since, std::move(p.until), std::move(p.ticket), &q,
@@ -183,6 +210,21 @@ class gate_change {
     for (const std::uint64_t number : all_with(all_.parked_by_job, holder.job)) {
       const parked_job& p = all_.parked.at(number);
       if (is_parked(p, now_) && p.ticket == holder.ticket && p.until.gate == name) leave(number);
+    }
+  }
+
+  void plan_again(const std::string& name, gate& g) {
+    if (g.held_cost + g.resting_cost >= most_of(all_, name, g)) return;
+    for (const auto& [ticket, permit] : std::map(g.held)) {
+      for (const std::uint64_t number : all_with(all_.parked_by_job, permit.holder.job)) {
+        const parked_job& p = all_.parked.at(number);
+        if (!is_parked(p, now_) || p.ticket != ticket || p.until.gate != name) continue;
+        g.add_rest(permit.rests_until, permit.cost);
+        g.held_cost -= permit.cost;
+        g.held.erase(ticket);
+        g.begin_wait(number, p.until);
+        leaving_[number] = kNeverDue;
+      }
     }
   }
 
@@ -227,26 +269,29 @@ class gate_change {
   }
 
   void hand_out_permits(const std::string& name, gate& g) {
+    const std::int64_t most = most_of(all_, name, g);
     auto rest = g.resting.begin();
     std::int64_t ignored = 0;
-    const auto surplus = [&] { return g.held_cost + g.resting_cost - ignored - g.most; };
+    const auto surplus = [&] { return g.held_cost + g.resting_cost - ignored - most; };
     const auto take = [&](std::int64_t permits) {
       g.resting_cost -= permits;
       rest->second -= permits;
       if (rest->second == 0) rest = g.resting.erase(rest);
     };
-    while (!g.waiting.empty() && g.held_cost < g.most && rest != g.resting.end() && rest->second <= surplus()) {
+    while (!g.waiting.empty() && g.held_cost < most && rest != g.resting.end() && rest->second <= surplus()) {
       if (rest->first <= now_) {
         take(rest->second);
       } else {
         ignored += (rest++)->second;
       }
     }
-    while (!g.waiting.empty()) {
-      const std::uint64_t number = *(g.ahead.empty() ? g.waiting : g.ahead).begin();
+    while (!g.waiting.empty() && g.held_cost < most) {
+      const std::uint64_t number = next_waiting(g);
       const parked_job& p = all_.parked.at(number);
-      const std::int64_t cost = std::min(p.until.cost(), g.most);
-      if (g.held_cost >= g.most || g.held_cost + cost > g.most) break;
+      const std::int64_t cost = std::min<std::int64_t>(p.until.cost(), most);
+      const bool fits = g.held_cost + cost <= most;
+      if (g.ahead.empty()) fits ? g.order.started() : g.order.stay(p.until.priority());
+      if (!fits) break;
       g.held_cost += cost;
       unix_ms rests_until = 0;
       while (rest != g.resting.end() && (surplus() > 0 || (rests_until == 0 && rest->first <= now_))) {
@@ -278,12 +323,13 @@ class gate_change {
   std::map<std::uint64_t, unix_ms> leaving_;  // the new due times, in the order of parking
 };
 
-/// How many messages get a permit before this one.
-std::uint64_t count_before(const gate& g, std::uint64_t number) {
-  const auto later = g.ahead.lower_bound(number);
-  if (g.ahead.count(number) != 0) return static_cast<std::uint64_t>(std::distance(g.ahead.begin(), later));
-  return static_cast<std::uint64_t>(std::distance(g.waiting.begin(), g.waiting.find(number)) +
-                                    std::distance(later, g.ahead.end()));
+void count_before(const gates& all, const gate& g, std::uint64_t number, browsed_message& found) {
+  place_at_gate place(found);
+  for (const std::uint64_t other : g.waiting) {
+    const gate_condition& until = all.parked.at(other).until;
+    place.add(until, static_cast<std::int64_t>(other - number), 1, until.cost());
+  }
+  place.finish(g.order);
 }
 
 /// The time in the id of the holder's message, if that is parked at this gate. Otherwise 0.
@@ -411,8 +457,8 @@ message_page browse_parked(broker& b, const queue* in, const browse_query& query
     found.cursor = std::to_string(number);
     found.msg = p.place->second->msg;
     found.until = p.until;
-    const gate* const g = query.id.empty() ? nullptr : find_gate(all, p.until.gate);
-    if (g != nullptr && g->waiting.count(number) != 0) found.jobs_before = count_before(*g, number);
+    const gate* const g = query.id.empty() || !query.counts ? nullptr : find_gate(all, p.until.gate);
+    if (g != nullptr && g->waiting.count(number) != 0) count_before(all, *g, number, found);
   };
   if (query.id.empty()) {
     for (auto at = all.parked.upper_bound(after); at != all.parked.end() && !page.more; ++at)

@@ -39,16 +39,24 @@ struct gate {
   std::multimap<unix_ms, std::int64_t> resting;  // how many permits rest until each time
   std::int64_t held_cost = 0;                    // the sums of these two
   std::int64_t resting_cost = 0;
-  std::set<std::uint64_t> waiting;  // for a permit, by their numbers in `gates::parked`
-  std::set<std::uint64_t> ahead;    // some of these
+  std::set<std::uint64_t> waiting;                              // for a permit, by their numbers in `gates::parked`
+  std::set<std::uint64_t> ahead;                                // some of these
+  std::map<job_priority, std::set<std::uint64_t>> by_priority;  // all of these
+  permit_order order;
 
   void add_rest(unix_ms until, std::int64_t cost) {
     resting.emplace(until, cost);
     resting_cost += cost;
   }
+  void begin_wait(std::uint64_t number, const gate_condition& until) {
+    waiting.insert(number);
+    if (until.entries == 1) ahead.insert(number);
+    by_priority[until.priority()].insert(number);
+  }
   void end_wait(std::uint64_t number) {
     waiting.erase(number);
     ahead.erase(number);
+    for (auto& each : by_priority) each.second.erase(number);
   }
 };
 

@@ -34,6 +34,7 @@ struct browsed_message {
   std::string holder_name = {};  ///< its `transport_limits::client_name`, if the broker serves several machines
   bool holder_gone = false;      ///< that process has ended, and the next consumer gets the message
   message_state state = message_state::ready;  ///< set by `find_message`
+  std::uint64_t cost_before = 0;               ///< parked: the permits that `jobs_before` need; 0 if unknown
 };
 /// A page may have fewer entries than `limit` if bodies are large. `more` says whether other entries follow.
 struct message_page {

@@ -69,6 +69,8 @@ array opening_row(const std::optional<group_opening>& opening) {
 
 statement changes_statement(requests& server, session& db, const gate_changes& changes) {
   declare_queues(changes, db);
+  const bool sets_number = !changes.entries.empty() && is_numbers_gate(changes.entries.front().gate);
+  if (const maybe_failure why = sets_number ? db.lacks_keys("set a limit") : std::nullopt) throw unsupported(why->text);
   if (const std::string why = cannot_count_costs(&changes, db, server.at()); !why.empty()) throw unsupported(why);
   const unix_ms now = server.events().wall();
   gate_rows others;

@@ -10,6 +10,7 @@
 
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
+#include "transports/place_at_gate.hpp"
 #include "transports/postgresql/client/message_rows.hpp"
 
 namespace leveret::core::postgresql {
@@ -111,6 +112,18 @@ std::optional<message_page> list_messages(session& db, const browse_query& query
   return page;
 }
 
+/// Corrects the count of v1_parked, which knows neither priorities nor costs.
+void count_place(session& db, std::int64_t msg, browsed_message& parked) {
+  if (!parked.jobs_before || parked.until.gate.empty()) return;
+  const std::optional<rows> kinds =
+      db.call_newer("v1_place_at_gate", {parked.until.gate, msg, place_at_gate::kCounted});
+  if (!kinds || kinds->size() == 0) return;
+  place_at_gate place(parked);
+  for (const row& each : *kinds)
+    place.add({{}, each.count(0), {}, each.text(1)}, each.number(2), each.count(3), each.count(4));
+  place.finish({static_cast<std::uint32_t>(kinds->first().count(5))});
+}
+
 /// As `list_messages`.
 std::optional<message_page> list_parked(session& db, const browse_query& query, const std::string& doing) {
   std::string_view rest = query.cursor;
@@ -129,6 +142,7 @@ std::optional<message_page> list_parked(session& db, const browse_query& query, 
     entry.until = {each.text(2), each.count(3), each.text(4), each.text(5)};
     if (!each.is_null(6)) entry.jobs_before = each.count(6);
     entry.more_before = each.flag(7);
+    count_place(db, each.number(0), entry);
   }
   add_bodies(db, msgs, page);
   if (page.more && page.entries.empty() && !msgs.empty()) return std::nullopt;
@@ -281,7 +295,7 @@ void find_message(requests& server, const message_search& search, transport::rep
       } else if (each.view(9) == "cancelled") {
         found.cancelled.push_back({each.text(2), each.flag(10), each.number(4)});
       } else {
-        found.messages.push_back(read_found(each));
+        count_place(db, each.number(0), found.messages.emplace_back(read_found(each)));
       }
     }
     return found;

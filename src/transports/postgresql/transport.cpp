@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "message/queue_names.hpp"
+#include "message/turns.hpp"
 #include "transports/postgresql/client/message_rows.hpp"
 #include "transports/postgresql/driver/consumer.hpp"
 #include "transports/postgresql/driver/driver.hpp"
@@ -63,6 +64,8 @@ class postgresql_transport final : public database_transport, parts::transaction
                                                 "does not end in .dead, which names its dead jobs"};
       }
       db.check_server();
+      if (const maybe_failure why = is_strict_queue(queue) ? db.lacks_keys("send jobs in strict order") : std::nullopt)
+        throw unsupported(why->text);
       db.declare_again(queue);
       return declared{};
     });
@@ -132,6 +135,9 @@ class postgresql_transport final : public database_transport, parts::transaction
     }
     const driver::identity broker = driver_.broker();
     std::string value = '"' + driver_.at().schema + "\".v1_publish_in_transaction($1, $2, $3)";
+    if (!messages.empty() && asks_for_turn(messages.front())) {  // fails on a schema of an earlier release
+      value = "CASE WHEN \"" + driver_.at().schema + "\".v1_orders_keys() THEN " + value + " END";
+    }
     if (broker.server != 0) {
       // A copy on another server has the same database id. This is `server_id()`, which senders may not call.
       value = "CASE (date_part('epoch', pg_postmaster_start_time()) * 1e6)::bigint WHEN " +

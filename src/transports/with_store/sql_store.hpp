@@ -8,7 +8,7 @@
 /// | sql_store.cpp | the store's queues, dead jobs, gates and progress, next to those of the broker |
 /// | deduplication.hpp | hand-overs, and markers about the broker's messages |
 /// | results_store.hpp | results and idempotency keys |
-/// | stored_delays.hpp | delayed sends |
+/// | stored_delays.hpp | delayed sends, and jobs in strict order |
 #pragma once
 
 #include <memory>

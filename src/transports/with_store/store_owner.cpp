@@ -54,6 +54,7 @@ void store_owner::refresh(std::function<void()> then) {
 
 void store_owner::read(const std::string& expected, const std::string& value) {
   const auto on_owner = [this, open = calls_.begin()](const std::string& owner, const maybe_failure& why) {
+    has_answer_ = !why || why->code == errc::refused;
     if (why) return answer();  // a role that may only read learns no owner
     if (owner == kNewStore) return read(owner, own_);
     owner_ = owner;

@@ -33,6 +33,8 @@ class store_owner {
   /// Makes the store belong to no virtual host, because two of them need its queues.
   void share(const transport::done& then);
 
+  /// The store has answered the last question.
+  [[nodiscard]] bool is_known() const { return has_answer_; }
   [[nodiscard]] bool is_own() const { return owner_ == own_; }
   /// The jobs in the store are those of another virtual host.
   [[nodiscard]] bool is_foreign() const { return !owner_.empty() && !is_own(); }
@@ -50,6 +52,7 @@ class store_owner {
   const std::string own_;
   const open_calls& calls_;
   std::string owner_;
+  bool has_answer_ = false;
   bool is_worker_ = false;  ///< by its role in the store
   loop::clock::time_point stale_at_{};
   std::vector<std::function<void()>> waiting_;

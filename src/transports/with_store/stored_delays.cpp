@@ -8,6 +8,7 @@
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
+#include "message/turns.hpp"
 #include "transports/forwarding_transport.hpp"
 #include "transports/with_store/shared_answer.hpp"
 
@@ -22,6 +23,10 @@ class delaying_transport final : public forwarding_transport {
       : forwarding_transport(std::move(broker)), sql_(sql), largest_(lim.max_message_bytes) {}
 
   void publish(std::vector<message> messages, loop::clock::time_point deadline, on_published then) override {
+    if (!messages.empty() && asks_for_turn(messages.front())) {  // then all of them do
+      for (message& m : messages) m.has_its_key = true;
+      return sql_.calls.on_loop([=] { store_in_order(messages, deadline, then); });
+    }
     if (std::none_of(messages.begin(), messages.end(), [this](const message& m) { return belongs_in_store(m); })) {
       return broker_->publish(std::move(messages), deadline, std::move(then));
     }
@@ -46,6 +51,31 @@ class delaying_transport final : public forwarding_transport {
     // Only there can the next send replace it.
     const bool waits = (m.due != 0 && m.due > sql_.calls.events().wall()) || m.find_header(kHeaderReplaces) != nullptr;
     return waits && !is_ordered(m.queue) && is_unique_id(m.id) && m.data.size() <= largest_;
+  }
+
+  /// Never through the broker, which could repeat or reorder them.
+  void store_in_order(const std::vector<message>& messages, loop::clock::time_point deadline,
+                      const on_published& then) {
+    const auto refuse = [=, open = sql_.calls.begin()](errc code, const std::string& why) {
+      const failure refused{code, "cannot send jobs in strict order: " + why};
+      then(std::vector<publish_outcome>(messages.size(), {publish_status::refused, refused, {}}));
+    };
+    const auto with_owner = [=] {
+      if (sql_.owner.is_own()) return sql_.store.publish(messages, deadline, then);
+      if (!sql_.owner.is_known()) return refuse(errc::broker_unavailable, sql_.store.where() + " does not answer");
+      refuse(errc::unsupported, sql_.store.where() + " does not keep the jobs of this virtual host; run leveret setup");
+    };
+    const auto from_start = [=] {
+      sql_.store.declare(messages.front().queue, [=](const auto&, const maybe_failure& why) {
+        why ? refuse(why->code, why->text) : sql_.owner.refresh(with_owner);
+      });
+    };
+    if (!sql_.owner.is_own()) return from_start();
+    sql_.owner.refresh([] {});
+    sql_.store.publish(messages, deadline, [=](const std::vector<publish_outcome>& outcomes) {
+      const publish_outcome& first = outcomes.front();
+      first.status == publish_status::refused&& first.why.code == errc::not_found ? from_start() : then(outcomes);
+    });
   }
 
   void divide(const std::vector<message>& messages, loop::clock::time_point deadline, const on_published& then) {

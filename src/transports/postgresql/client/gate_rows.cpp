@@ -21,6 +21,10 @@ void declare_queues(const gate_changes& changes, session& db) {
 }
 
 std::string cannot_count_costs(const gate_changes* changes, session& db, const address& at) {
+  // Upgrades the schema if it may. One of an earlier release ignores the priorities.
+  const auto has_priority = [](const parked_message& p) { return !p.ticket.empty() && !p.until.to.empty(); };
+  if (changes != nullptr && std::any_of(changes->parked.begin(), changes->parked.end(), has_priority))
+    static_cast<void>(db.lacks_keys({}));
   const auto has_cost = [](const parked_message& p) { return !p.ticket.empty() && p.until.cost() != 1; };
   if (changes == nullptr || std::none_of(changes->parked.begin(), changes->parked.end(), has_cost) ||
       db.counts_costs()) {

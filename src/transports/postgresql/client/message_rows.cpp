@@ -4,8 +4,10 @@
 #include <optional>
 
 #include "message/claim.hpp"
+#include "message/turns.hpp"
 #include "transports/replayed.hpp"
 #include "transports/stored_headers.hpp"
+#include "transports/stored_jobs.hpp"
 
 namespace leveret::core::postgresql {
 
@@ -16,8 +18,14 @@ std::int64_t window_of(const claim& c, unix_ms now) {
 void add_message(array& to, std::int64_t ref, const message& m, unix_ms now, const std::string& claim_prefix) {
   const claim c = claim_of(m).value_or(claim{});
   const char* const until = c.until == held_until::window ? "window" : c.until == held_until::start ? "start" : "end";
+  std::string headers = encode_headers(m.headers);
+  if (asks_for_turn(m)) {  // see turns.sql
+    const parked_message p = waiting_for_turn(m);
+    headers.insert(0,
+                   encode_headers({{"x-leveret-joins", p.until.gate + '\n' + std::to_string(p.since) + '\n' + p.job}}));
+  }
   to.add_row(ref, word{m.queue}, m.id, m.reply, m.due, std::int64_t{m.jobs}, std::int64_t{m.priority}, word{until},
-             window_of(c, now), c.key, claim_prefix + c.job, encode_headers(m.headers), m.data.view());
+             m.has_its_key ? 0 : window_of(c, now), c.key, claim_prefix + c.job, headers, m.data.view());
 }
 
 void add_result(array& to, std::int64_t ref, const result_chunk& r, const transport_limits& lim) {
@@ -51,7 +59,8 @@ std::vector<result_chunk> fetch_results(session& db, const std::vector<std::stri
 
 void publication::add(const message& m, unix_ms now, const transport_limits& lim) {
   add_message(messages, size, m, now);
-  if (const std::optional<result_chunk> again = restarted_chunk(m)) add_result(results, size, *again, lim);
+  if (const std::optional<result_chunk> again = restarted_chunk(m); again && !m.has_its_key)
+    add_result(results, size, *again, lim);
   ++size;
 }
 

@@ -27,6 +27,8 @@ constexpr const char* kSqlFiles[] = {
     ,
 #include "transports/postgresql/sql/parking.sql"
     ,
+#include "transports/postgresql/sql/turns.sql"
+    ,
 #include "transports/postgresql/sql/telling.sql"
     ,
 #include "transports/postgresql/sql/consuming.sql"

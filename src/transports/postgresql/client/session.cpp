@@ -165,6 +165,14 @@ bool session::has_queue(const std::string& name) {
   return true;
 }
 
+maybe_failure session::lacks_keys(const std::string& doing) {
+  orders_keys_ = orders_keys_ || call_newer("v1_orders_keys", {});
+  if (orders_keys_) return std::nullopt;
+  return failure{errc::unsupported,
+                 "cannot " + doing + " on " + to_.shown +
+                     ": an earlier release has set up the schema; run leveret setup as the schema's owner"};
+}
+
 void session::declare(const std::string& name) {
   if (queues_.count(name) == 0) declare_again(name);
 }

@@ -56,6 +56,8 @@ class session {
   void declare_again(const std::string& name);
   /// Whether the schema counts the costs of parked messages. Asks the server only until it does.
   [[nodiscard]] bool counts_costs() { return counts_costs_ = counts_costs_ || call_newer("v1_counts_costs", {}); }
+  /// The same for strict order, numbers of keys, and priorities at limits. Null if it has them.
+  [[nodiscard]] maybe_failure lacks_keys(const std::string& doing);
   /// Throws connection_lost if `server` is out of date. A pooler keeps the connection while its server changes.
   void check_server();
   /// Asks for notifications of new messages. None come through a pooler.
@@ -95,6 +97,7 @@ class session {
   bool may_set_up_ = true;  // until the server has refused it
   bool listens_ = false;
   bool counts_costs_ = false;
+  bool orders_keys_ = false;
   std::string database_;
   std::int64_t server_ = 0;
   unix_ms clock_offset_ = 0;

@@ -7,6 +7,7 @@
 #include "base/faults.hpp"
 #include "message/claim.hpp"
 #include "message/queue_names.hpp"
+#include "message/turns.hpp"
 #include "transports/postgresql/client/message_rows.hpp"
 
 namespace leveret::core::postgresql {
@@ -102,6 +103,7 @@ void publisher::send(session& db) {
     c->outcomes.clear();
     for (const message& m : c->messages) {
       maybe_failure why = wrong_message(m, lim);
+      if (!why && asks_for_turn(m)) why = db.lacks_keys("send jobs in strict order");
       if (!why && !db.has_queue(m.queue)) why = no_queue("publish to \"" + m.queue + "\"", driver_.at());
       if (!why && needs_fact(m.queue)) announce_again(db, m.queue);
       c->outcomes.push_back({why ? publish_status::refused : publish_status::accepted, why.value_or(failure{}), {}});
@@ -161,12 +163,12 @@ void publisher::return_open() {
 
 void publisher::on_refused(const sql_error& e) {
   const bool was_shared = open_.size() > 1;
-  const auto has_claim = [](const message& m) { return m.find_header(kHeaderClaim) != nullptr; };
+  const auto needs_lock = [](const message& m) { return m.find_header(kHeaderClaim) != nullptr || asks_for_turn(m); };
   for (; !open_.empty(); open_.pop_back()) {
     const call_ptr& c = open_.back();
     const failure why = explain(e, publishing(c->messages), driver_.at());
     if (e.is_busy()) c->blocked = why;
-    if (e.is_busy() && std::none_of(c->messages.begin(), c->messages.end(), has_claim)) {
+    if (e.is_busy() && std::none_of(c->messages.begin(), c->messages.end(), needs_lock)) {
       waiting_.push_front(c);  // it keeps its place, because it waits for nothing that later calls do not need
     } else if (was_shared) {
       alone_.push_front(c);

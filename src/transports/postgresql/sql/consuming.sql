@@ -34,16 +34,18 @@ BEGIN
   INTO snapshot, now, last_cancelled, is_owner, again, place;
   IF place <= now THEN
     PERFORM commit_quickly();
+    again := join_due_turns(place, now);
     WITH moved AS (
       DELETE FROM delayed WHERE ctid = ANY (ARRAY(
-        SELECT ctid FROM delayed WHERE due BETWEEN place AND now ORDER BY due, msg LIMIT 1000 FOR UPDATE SKIP LOCKED))
+        SELECT ctid FROM delayed WHERE due BETWEEN place AND now AND (parked OR gate IS NULL)
+        ORDER BY due, msg LIMIT 1000 FOR UPDATE SKIP LOCKED))
       RETURNING *
     ), added AS (
       INSERT INTO ready (queue, seq, msg, jobs, bytes)
       SELECT queue, nextval('numbers'), msg, jobs, bytes FROM (SELECT * FROM moved ORDER BY due, msg) in_order
     )
     SELECT array_agg(DISTINCT queue) INTO filled FROM moved;
-    again := filled IS NOT NULL;
+    again := again OR filled IS NOT NULL;
     PERFORM wake_queues(filled);
   END IF;
   IF beats THEN

@@ -30,7 +30,7 @@ CREATE OR REPLACE FUNCTION announce(queue text) RETURNS void LANGUAGE plpgsql AS
 DECLARE
   wanted bytea := convert_to('priority/' || queue, 'UTF8');
 BEGIN
-  IF queue ~ '[.](priority[.](high|low)|over-1mib)$' AND NOT EXISTS (SELECT FROM fact WHERE name = wanted AND value IS NOT NULL) THEN
+  IF queue ~ '[.](priority[.](high|low)|over-1mib|strict-order)$' AND NOT EXISTS (SELECT FROM fact WHERE name = wanted AND value IS NOT NULL) THEN
     PERFORM v1_set_facts(ARRAY[(wanted, false, '{}')::v1_fact]);
   END IF;
   PERFORM v1_declare(database_id(), queue);

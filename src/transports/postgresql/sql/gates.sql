@@ -98,10 +98,16 @@ END $$;
 CREATE OR REPLACE FUNCTION fill_gates(c v1_gate_changes) RETURNS bigint[] LANGUAGE plpgsql AS $$
 DECLARE
   lost bigint[] := '{}';
+  first v1_entry := c.entries[1];
 BEGIN
   PERFORM keep_gates(c.kept);
   IF cardinality(c.entries) > 0 THEN
     lost := put_entries(c.entries);
+  END IF;
+  IF first.value = '' AND position('numbers '::bytea IN first.gate) = 1 THEN  -- a change has only one number
+    DELETE FROM entry WHERE gate = first.gate AND key = first.key;
+    UPDATE gate SET entries = entries - 1, failed = failed - 1 WHERE name = first.gate;
+    DELETE FROM gate WHERE name = first.gate AND entries = 0;
   END IF;
   IF c.sealed <> '{}' THEN
     UPDATE gate SET sealed = true WHERE name = ANY (c.sealed);

@@ -48,7 +48,7 @@ BEGIN
     'delayed (gate, msg) WHERE ticket <> ''''', 'leased (queue, seq) WHERE ordered', 'result (reply, xid, n)',
     'result (id)', 'result (expires)', 'dead (id)', 'once (expires)', 'gate (expires) WHERE expires IS NOT NULL',
     'gate (job) WHERE job <> ''''', 'gate (owner) WHERE owner <> ''''', 'fact (revision) WHERE value IS NULL',
-    'cancelled (GREATEST(time, needed))',
+    'cancelled (GREATEST(time, needed))', 'delayed (gate, parked, msg) WHERE gate IS NOT NULL AND NOT parked',
     'report (expires)', 'staged (expires)', 'delayed (gate, entries, msg) WHERE ticket <> '''' AND entries > 0']
   LOOP
     CONTINUE WHEN EXISTS (

@@ -40,9 +40,48 @@ BEGIN
   END IF;
 END $$;
 
+CREATE OR REPLACE FUNCTION cost_in(from_key bytea) RETURNS bigint LANGUAGE sql IMMUTABLE
+RETURN coalesce(nullif(encode(from_key, 'escape'), '')::bigint, 1);
+
+-- The number of permits that applies: see `number_keys`.
+CREATE OR REPLACE FUNCTION most_of(g gate) RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+  its_key bytea := decode(split_part(encode(g.name, 'escape'), chr(9), -1), 'escape');
+BEGIN
+  IF g.most = 4294967295 OR position('limit '::bytea IN g.name) <> 1 THEN
+    RETURN g.most;
+  END IF;
+  RETURN coalesce((
+    SELECT encode(e.value, 'escape')::bigint FROM unnest(ARRAY['='::bytea || its_key, '*']) wanted, LATERAL (
+      SELECT value FROM entry
+      WHERE gate = 'numbers'::bytea || substr(substr(g.name, 1, length(g.name) - length(its_key)), 6) AND key = wanted OFFSET 0) e
+    LIMIT 1), g.most);
+END $$;
+
+-- See returned_permit::plans_again.
+CREATE OR REPLACE FUNCTION planned_again(g gate) RETURNS gate LANGUAGE plpgsql AS $$
+DECLARE
+  p permit;
+  its_msg bigint;
+BEGIN
+  FOR p IN SELECT * FROM permit WHERE gate = g.name AND rests_until > now_ms() LOOP
+    UPDATE delayed SET due = never_due(), ticket = p.ticket
+    WHERE ctid = (SELECT ctid FROM delayed WHERE job = p.job AND due + 0 = p.rests_until AND gate || '' = g.name LIMIT 1)
+    RETURNING msg INTO its_msg;
+    CONTINUE WHEN NOT FOUND;
+    UPDATE body SET due = never_due() WHERE msg = its_msg;
+    DELETE FROM permit WHERE gate = g.name AND ticket = p.ticket;
+    g := with_rest(g, p.rests_until, p.cost);
+    SELECT g.held - p.cost, g.waiting + 1, least(g.first_waiting, its_msg), '{0,0,0}'
+    INTO g.held, g.waiting, g.first_waiting, g.places;
+  END LOOP;
+  RETURN g;
+END $$;
+
 -- Lets out the next messages of a limit's gate while it has permits, and returns the gate's new row.
 --
--- `first_waiting` and `first_rest` are places, as in consuming.sql: the searches begin behind the deleted rows.
+-- `first_waiting` and `first_rest` are places, as in consuming.sql: the searches begin behind the deleted rows. `places`
+-- has one for each priority, from the highest, so that a search passes each message of other priorities only once.
 CREATE OR REPLACE FUNCTION hand_out_permits(INOUT g gate, OUT leaving tid[]) LANGUAGE plpgsql AS $$
 DECLARE
   now bigint := now_ms();
@@ -58,11 +97,18 @@ DECLARE
   taken bigint;
   m record;
   first_ahead bigint := g.first_waiting;  -- null when none is left
+  allowed bigint := CASE WHEN g.waiting > 0 THEN most_of(g) END;
+  is_turn boolean := position('order '::bytea IN g.name) = 1;  -- only normal messages, which may join in the middle
+  level int;
 BEGIN
   leaving := '{}';
-  IF g.waiting > 0 AND g.held < g.most AND g.held + g.resting > g.most THEN
+  IF is_turn THEN
+    first_ahead := NULL;
+    g.places := ARRAY[NULL, 0, NULL];
+  END IF;
+  IF g.waiting > 0 AND g.held < allowed AND g.held + g.resting > allowed THEN
     FOR r IN SELECT ctid, until, n, cost FROM rest WHERE gate = g.name AND until >= g.first_rest ORDER BY until, n LOOP
-      EXIT WHEN r.cost > g.held + g.resting - ignored - g.most;
+      EXIT WHEN r.cost > g.held + g.resting - ignored - allowed;
       passed_until := r.until;
       passed_n := r.n;
       IF r.until <= now THEN
@@ -73,7 +119,7 @@ BEGIN
       END IF;
     END LOOP;
   END IF;
-  WHILE g.waiting > 0 AND g.held < g.most AND room > 0 LOOP
+  WHILE g.waiting > 0 AND g.held < allowed AND room > 0 LOOP
     IF first_ahead IS NOT NULL THEN
       -- Only the index of these messages has this order, so the planner cannot choose that of all waiting ones.
       SELECT ctid, msg, job, queue, ticket, from_key INTO m FROM delayed
@@ -82,18 +128,28 @@ BEGIN
       first_ahead := m.msg + 1;
     END IF;
     IF first_ahead IS NULL THEN
-      SELECT ctid, msg, job, queue, ticket, from_key INTO STRICT m FROM delayed
-      WHERE gate = g.name AND ticket <> '' AND msg >= g.first_waiting AND entries + 0 = 0
-      ORDER BY gate, msg LIMIT 1 FOR UPDATE;
+      FOREACH level IN ARRAY g.permit_order / 10
+          || CASE g.permit_order % 10 WHEN 4 THEN '{2,1,3}' WHEN 9 THEN '{3,2,1}' ELSE '{1,2,3}' END::int[] LOOP
+        CONTINUE WHEN g.places[level] IS NULL;
+        SELECT ctid, msg, job, queue, ticket, from_key INTO m FROM delayed
+        WHERE gate = g.name AND ticket <> '' AND msg >= greatest(g.first_waiting, g.places[level]) AND entries + 0 = 0
+          AND to_key = ('{high,"",low}'::bytea[])[level]
+        ORDER BY gate, msg LIMIT 1 FOR UPDATE;
+        g.places[level] := coalesce(m.msg, (SELECT last_value + 1 FROM numbers));
+        EXIT WHEN m.msg IS NOT NULL;
+      END LOOP;
+      g.permit_order := g.permit_order % 10 + 10 * level;
     END IF;
-    wanted := least(coalesce(nullif(encode(m.from_key, 'escape'), '')::bigint, 1), g.most);
-    EXIT WHEN g.held + wanted > g.most;
+    wanted := least(cost_in(m.from_key), allowed);
+    EXIT WHEN g.held + wanted > allowed;
     IF first_ahead IS NULL THEN
-      g.first_waiting := m.msg + 1;
+      g.permit_order := (g.permit_order + 1) % 10;
+      g.places[level] := m.msg + 1;
+      g.first_waiting := greatest(g.first_waiting, least(g.places[1], g.places[2], g.places[3]));
     END IF;
     rests := 0;
     LOOP
-      taken := g.held + wanted + g.resting - ignored - g.most;
+      taken := g.held + wanted + g.resting - ignored - allowed;
       EXIT WHEN g.resting <= ignored OR taken <= 0 AND rests > 0;
       SELECT ctid, until, cost INTO STRICT r FROM rest
       WHERE gate = g.name AND (until, n) > (passed_until, passed_n) ORDER BY until, n LIMIT 1;
@@ -176,13 +232,18 @@ BEGIN
           WHERE p.gate = g.name AND p.rests_until > now);
       END IF;
       g.most := coalesce(nullif(c.most, 0), g.most);
-      IF g.waiting = 0 AND c.waiting > 0 THEN
+      IF c.waiting > 0 AND (g.waiting = 0 OR c.msg < g.first_waiting) THEN
         g.first_waiting := c.msg;
+      END IF;
+      IF c.waiting > 0 AND c.msg < ANY (g.places) THEN  -- the sequence has begun lower on another server
+        g.places := '{0,0,0}';
       END IF;
       g.waiting := g.waiting + c.waiting;
       CONTINUE WHEN c.ticket IS NULL;
       IF c.msg > 0 THEN
-        g := with_rest(g, now + c.msg, g.most);
+        g := with_rest(g, now + c.msg, most_of(g));
+      ELSIF c.ticket = '' AND c.most = 0 AND g.held + g.resting < most_of(g) THEN
+        g := planned_again(g);
       END IF;
       DELETE FROM permit WHERE gate = g.name AND ticket = c.ticket
       RETURNING job, rests_until, cost INTO holder, rests, permits;
@@ -204,7 +265,8 @@ BEGIN
       DELETE FROM gate WHERE ctid = place;
     ELSE
       UPDATE gate SET most = g.most, held = g.held, resting = g.resting, waiting = g.waiting,
-                      first_waiting = g.first_waiting, first_rest = g.first_rest,
+                      first_waiting = g.first_waiting, first_rest = g.first_rest, places = g.places,
+                      permit_order = g.permit_order,
                       expires = CASE WHEN g.held + g.waiting = 0 THEN coalesce(
                         (SELECT until FROM rest WHERE gate = g.name ORDER BY until DESC LIMIT 1), now) END
       WHERE ctid = place;

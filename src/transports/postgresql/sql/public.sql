@@ -45,7 +45,7 @@ RETURN CASE WHEN right(id, 2) = '/1' AND id NOT LIKE '________-____-7___-____-__
 
 CREATE OR REPLACE FUNCTION main_queue(part text) RETURNS text LANGUAGE sql IMMUTABLE
 RETURN regexp_replace(
-  part, '([.](shard[.][0-9]+|ordered([.][0-9*]+)?|priority[.](high|low)|suspects|with-permit|over-1mib))+$', '');
+  part, '([.](shard[.][0-9]+|ordered([.][0-9*]+)?|priority[.](high|low)|suspects|with-permit|strict-order|over-1mib))+$', '');
 
 -- Jobs that have not finished. The notices for `Middleware.ended` are not jobs of users.
 CREATE OR REPLACE VIEW jobs AS
@@ -58,7 +58,7 @@ SELECT shown_id(j.id) AS id, j.job ->> 'task' AS task, m.queue, m.priority, s.st
        CASE WHEN s.state = 'running' THEN m.worker END AS worker
 FROM (
   SELECT as_text(b.id) AS id, b.data, main_queue(b.queue) AS queue,
-         coalesce(substring(b.queue FROM '[.]priority[.](high|low)(?:[.]suspects|[.]over-1mib)?$'), 'normal') AS priority,
+         coalesce(substring(b.queue FROM '[.]priority[.](high|low)(?:[.]with-permit)?(?:[.]suspects|[.]over-1mib)?$'), 'normal') AS priority,
          CASE WHEN l.owner IS NOT NULL THEN 'running'
               WHEN as_time(b.due) <= statement_timestamp() THEN 'queued'
               WHEN (SELECT parked FROM delayed WHERE due = b.due AND msg = b.msg) THEN 'parked' ELSE 'scheduled' END AS state,

@@ -185,6 +185,19 @@ BEGIN
   ORDER BY g.name, h.since, h.ticket;
 END $$;
 
+-- For place_at_gate: the oldest messages that wait for a permit, summed up by their kind, and the gate's `permit_order`.
+CREATE OR REPLACE FUNCTION v1_place_at_gate(its_gate bytea, its_msg bigint, counted bigint)
+RETURNS TABLE (is_ahead bigint, priority bytea, later bigint, messages bigint, cost bigint, state bigint)
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+  RETURN QUERY
+  SELECT w.entries, w.to_key, sign(w.msg - its_msg)::bigint, count(*), sum(cost_in(w.from_key))::bigint, g.permit_order::bigint
+  FROM gate g, LATERAL (
+    SELECT d.entries, d.to_key, d.msg, d.from_key FROM delayed d
+    WHERE d.gate = its_gate AND d.ticket <> '' AND d.msg >= g.first_waiting ORDER BY d.gate, d.msg LIMIT counted) w
+  WHERE g.name = its_gate GROUP BY 1, 2, 3, 6;
+END $$;
+
 -- As v1_gates, with the id of the oldest message that waits for a permit.
 CREATE OR REPLACE FUNCTION v1_gates_with_oldest(
   names bytea[], jobs bytea[], prefix bytea, after bytea, page bigint, holders bigint)

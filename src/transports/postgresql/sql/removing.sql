@@ -131,7 +131,7 @@ DECLARE
 BEGIN
   PERFORM commit_durably();
   SELECT msg, due INTO m FROM body WHERE id = its_id AND queue = wanted;
-  DELETE FROM delayed WHERE due = m.due AND msg = m.msg AND NOT parked RETURNING msg, jobs, bytes INTO m;
+  DELETE FROM delayed WHERE due = m.due AND msg = m.msg AND gate IS NULL RETURNING msg, jobs, bytes INTO m;
   IF NOT FOUND THEN
     RETURN false;
   END IF;

@@ -9,16 +9,18 @@ DECLARE
 BEGIN
   WITH added AS (
     INSERT INTO body (msg, stored, due, jobs, priority, queue, id, reply, key, job, headers, data)
-    SELECT nextval('numbers'), now, m.due, m.jobs, m.priority, m.queue, m.id, m.reply,
+    SELECT nextval('numbers'), now, CASE WHEN m.due = never_due() AND arrival_in(m.headers) IS NOT NULL THEN now ELSE m.due END,
+           m.jobs, m.priority, m.queue, m.id, m.reply,
            CASE m.until WHEN 'window' THEN '' ELSE m.key END, m.job, m.headers, m.data
     FROM unnest(messages) m
     ON CONFLICT (id, queue) DO NOTHING
-    RETURNING msg, queue, due, jobs, octet_length(data) AS bytes
+    RETURNING msg, queue, due, jobs, octet_length(data) AS bytes, CASE WHEN due = now THEN (arrival_in(headers))[1] END AS turn
   ), later AS (
-    INSERT INTO delayed (due, msg, queue, jobs, bytes) SELECT due, msg, queue, jobs, bytes FROM added WHERE due > now
+    INSERT INTO delayed (due, msg, queue, jobs, bytes, gate)
+    SELECT due, msg, queue, jobs, bytes, turn FROM added WHERE due > now OR turn IS NOT NULL
     RETURNING set_config('leveret.delays', 'on', true)
   )
-  INSERT INTO ready (queue, seq, msg, jobs, bytes) SELECT queue, msg, msg, jobs, bytes FROM added WHERE due <= now;
+  INSERT INTO ready (queue, seq, msg, jobs, bytes) SELECT queue, msg, msg, jobs, bytes FROM added WHERE due <= now AND turn IS NULL;
 END $$;
 
 CREATE OR REPLACE FUNCTION store_results(results v1_result[]) RETURNS void LANGUAGE plpgsql AS $$
@@ -159,13 +161,23 @@ CREATE OR REPLACE FUNCTION v1_publish(
 RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
   my_answer text;
+  turns bytea[];
 BEGIN
   PERFORM expect(database = database_id()), commit_durably();
   INSERT INTO receipt VALUES (my_expires, my_token, '');
   -- The sender may have declared a queue long ago: see clean_queues.
   PERFORM announce(m.queue) FROM unnest(messages) m
   WHERE NOT EXISTS (SELECT FROM queue q WHERE q.name = m.queue AND q.idle_since IS NULL OFFSET 0);
+  IF cardinality(messages) > 1 OR (messages[1]).due = never_due() THEN
+    SELECT array_agg(DISTINCT (arrival_in(headers))[1]) INTO turns FROM unnest(messages) WHERE due = never_due();
+    PERFORM lock_gates(turns) WHERE turns IS NOT NULL;
+  END IF;
   my_answer := publish(messages, results, false);
+  IF turns IS NOT NULL THEN  -- arrivals that join here need no worker
+    PERFORM set_config('leveret.delays', 'off', true)
+    WHERE NOT EXISTS (SELECT FROM unnest(messages) WHERE due NOT IN (0, never_due()));
+    PERFORM wake_queue('!due') WHERE join_turns(turns);
+  END IF;
   IF my_answer <> '' THEN
     UPDATE receipt SET answer = my_answer WHERE expires = my_expires AND token = my_token;
   END IF;

@@ -59,7 +59,7 @@ BEGIN
   CREATE INDEX ON ready (msg) WHERE msg <> seq;
   -- The columns behind `parked` are set only if that is true. `ticket` is empty while the message waits for its
   -- condition, names it while it waits for a permit, and is null when it has one. With a name, `entries` is 1 if the
-  -- message is ahead, and `from_key` has its cost.
+  -- message is ahead, `from_key` has its cost, and `to_key` its priority. An arrival (turns.sql) has only `gate`.
   CREATE TABLE delayed (
     due bigint, msg bigint, jobs bigint NOT NULL, bytes bigint NOT NULL,
     xid xid8 NOT NULL DEFAULT pg_current_xact_id(), queue text COLLATE "C" NOT NULL,
@@ -208,5 +208,10 @@ END IF;
 IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'rest'::regclass AND attname = 'cost') THEN
   ALTER TABLE permit ADD COLUMN cost bigint NOT NULL DEFAULT 1;
   ALTER TABLE rest ADD COLUMN cost bigint NOT NULL DEFAULT 1;
+END IF;
+-- The same for the `permit_order` of a limit, the places of its priorities, and arrivals.
+IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'gate'::regclass AND attname = 'places') THEN
+  ALTER TABLE gate ADD COLUMN permit_order int NOT NULL DEFAULT 0, ADD COLUMN places bigint[] NOT NULL DEFAULT '{0,0,0}';
+  CREATE INDEX ON delayed (gate, parked, msg) WHERE gate IS NOT NULL AND NOT parked;
 END IF;
 -- )sql"

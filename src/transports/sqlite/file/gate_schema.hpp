@@ -2,7 +2,8 @@
 /// them, and programs that do not know them take a parked message for a delayed one.
 ///
 ///     gate          by name, by job and owner, and by `expires` (0: never). It counts its entries, permits and waiting
-///                   messages. While its rows are removed in steps, its name is a space and its key
+///                   messages. While its rows are removed in steps, its name is a space and its key. The higher bits
+///                   of `sealed` are the `permit_order` of a limit
 ///     entry         n; by gate and key
 ///     permit        n; held ones by gate and ticket; resting ones have no ticket, and are in order of `rests_until`.
 ///                   A row for several permits has their number at the end of `queue`, behind a tab
@@ -63,9 +64,10 @@ CREATE TABLE staged(
   jobs INTEGER NOT NULL, headers BLOB NOT NULL, data BLOB NOT NULL, UNIQUE(of_group, number)) STRICT;
 CREATE INDEX staged_by_expires ON staged(expires);
 )";
-/// Files of earlier releases have the tables without it.
-inline constexpr const char* kAheadIndex =
-    "CREATE INDEX IF NOT EXISTS parked_ahead ON parked(gate, due, entries) WHERE entries = 1 AND ticket <> ''";
+/// Files of earlier releases have the tables without them.
+inline constexpr const char* kWaitingIndexes =
+    "CREATE INDEX IF NOT EXISTS parked_ahead ON parked(gate, due, entries) WHERE entries = 1 AND ticket <> '';"
+    "CREATE INDEX IF NOT EXISTS parked_by_priority ON parked(gate, to_key, due) WHERE ticket <> ''";
 inline constexpr const char* kHasGates = "SELECT 1 FROM sqlite_schema WHERE name = 'gate'";
 
 inline constexpr const char* kGate = LEVERET_GATES "WHERE name = ?1";
@@ -89,6 +91,7 @@ inline constexpr const char* kEntriesFrom =
     "SELECT key, failed, time, value FROM entry WHERE gate = ?1 AND key >= ?2 ORDER BY key";
 inline constexpr const char* kHasEntry = "SELECT 1 FROM entry WHERE gate = ?1 AND key >= ?2 AND key < ?3";
 inline constexpr const char* kEntrySizes = "SELECT n, length(value) FROM entry WHERE gate = ?1";
+inline constexpr const char* kDropNumber = "DELETE FROM entry WHERE gate = ?1 AND key = ?2";
 inline constexpr const char* kDropEntry = "DELETE FROM entry WHERE n = ?1";
 
 inline constexpr const char* kAddPermit =
@@ -115,8 +118,9 @@ inline constexpr const char* kParkedAfter = LEVERET_PARKED "WHERE p.msg > ?1 ORD
 inline constexpr const char* kParkedIn = LEVERET_PARKED "WHERE p.queue = ?1 AND p.msg > ?2 ORDER BY p.msg";
 inline constexpr const char* kParkedJob = LEVERET_PARKED "WHERE p.job = ?1 ORDER BY p.msg";
 inline constexpr const char* kParkedAt = LEVERET_PARKED "WHERE p.gate = ?1 AND p.due > ?2 AND p.ticket = ''";
-inline constexpr const char* kOldestWaiting =
-    LEVERET_PARKED "WHERE p.gate = ?1 AND p.due = " LEVERET_NEVER " AND p.ticket <> '' ORDER BY p.msg LIMIT 1";
+inline constexpr const char* kOldestWaiting = LEVERET_PARKED
+    "WHERE p.gate = ?1 AND p.to_key = ?2 AND p.due = " LEVERET_NEVER " AND p.ticket <> '' ORDER BY p.msg LIMIT 1";
+inline constexpr const char* kPlannedAt = LEVERET_PARKED "WHERE p.gate = ?1 AND p.due > ?2 AND p.due < " LEVERET_NEVER;
 inline constexpr const char* kOldestAhead = LEVERET_PARKED
     "WHERE p.gate = ?1 AND p.due = " LEVERET_NEVER " AND p.entries = 1 AND p.ticket <> '' ORDER BY p.msg LIMIT 1";
 inline constexpr const char* kOldestWaitingId =
@@ -128,10 +132,9 @@ inline constexpr const char* kFirstPlannedId =
 inline constexpr const char* kHasParked = "SELECT 1 FROM parked WHERE gate = ?1 AND due > ?2";
 inline constexpr const char* kParkedFrom = "SELECT gate, msg FROM parked WHERE gate >= ?1 AND +due > ?2 ORDER BY gate";
 inline constexpr const char* kMessageId = "SELECT id FROM body WHERE msg = ?1";
-inline constexpr const char* kWaitingBetween =
-    "SELECT 1 FROM parked WHERE gate = ?1 AND due = " LEVERET_NEVER " AND msg > ?2 AND msg < ?3";
-inline constexpr const char* kAheadBetween = "SELECT 1 FROM parked WHERE gate = ?1 AND due = " LEVERET_NEVER
-                                             " AND entries = 1 AND ticket <> '' AND msg > ?2 AND msg < ?3";
+inline constexpr const char* kWaitingAt =
+    "SELECT msg, entries, from_key, to_key FROM parked WHERE gate = ?1 AND due = " LEVERET_NEVER
+    " ORDER BY msg LIMIT ?2";
 inline constexpr const char* kIsParked = "SELECT 1 FROM parked WHERE msg = ?1 AND due > ?2";
 inline constexpr const char* kStaleParked = "SELECT msg, queue FROM parked WHERE due <= ?1 AND due < " LEVERET_NEVER;
 inline constexpr const char* kSetParkedDue = "UPDATE parked SET due = ?2 WHERE msg = ?1";

@@ -177,8 +177,9 @@ constexpr named_sql kHot[] = {
     {"oldest waiting", sql::kOldestWaiting},
     {"oldest ahead", sql::kOldestAhead},
     {"oldest waiting id", sql::kOldestWaitingId},
-    {"waiting between", sql::kWaitingBetween},
-    {"ahead between", sql::kAheadBetween},
+    {"waiting at", sql::kWaitingAt},
+    {"planned at", sql::kPlannedAt},
+    {"drop number", sql::kDropNumber},
     {"is parked", sql::kIsParked},
     {"stale parked", sql::kStaleParked},
     {"set parked due", sql::kSetParkedDue},
@@ -347,7 +348,7 @@ std::vector<std::pair<std::string, std::string>> query_plans(const std::string& 
   prepare_file(at);
   connection db = open_database(at, 5000);
   db.execute(sql::kGateSchema);
-  db.execute(sql::kAheadIndex);
+  db.execute(sql::kWaitingIndexes);
   std::vector<std::pair<std::string, std::string>> out;
   for (const named_sql& one : kHot) {
     statement s(db, (std::string("EXPLAIN QUERY PLAN ") + one.text).c_str());

@@ -9,6 +9,7 @@
 
 #include "codec/caught.hpp"
 #include "codec/scanner.hpp"
+#include "message/ids.hpp"
 #include "transports/sqlite/file/gate_schema.hpp"
 #include "transports/sqlite/store/store.hpp"
 #include "transports/stored_headers.hpp"
@@ -41,12 +42,12 @@ std::optional<permits> permits_in(std::string_view stored_headers) {
   return permits_of(m);
 }
 
-std::string id_in_line(std::string_view line) {
+std::string id_in_line(std::string_view line, std::string_view message_id) {
   std::string id;
   for (json::member_scanner each(line); each.next();) {
     if (each.key() == "id" && json::unescape(each.raw_value(), id)) break;
   }
-  return id;
+  return id.empty() ? make_job_id(message_id, 1) : id;
 }
 
 /// Certain rows first, because the first row with a key is used.
@@ -95,7 +96,7 @@ void copy_permits(page_file& pages, salvage& from, connection& to) {
 
 // A gate that was lost has one permit, until a worker tells the right number with the end of the first job.
 void park_again(connection& to, std::int64_t& last_key) {
-  statement waiting(to, waiting_bodies("b.msg, b.queue, b.headers, b.data").c_str());
+  statement waiting(to, waiting_bodies("b.msg, b.queue, b.headers, b.data, b.id").c_str());
   statement parked(to, "INSERT OR IGNORE INTO parked VALUES(?1, ?2, ?3, ?4, ?5, ?6, 0, x'', x'', ?7)");
   statement gate(to, "INSERT OR IGNORE INTO gate VALUES(?1, ?2, '', '', 0, 0, 0, 0, 1, 0, 0, 0)");
   statement old_permit(to,
@@ -106,8 +107,8 @@ void park_again(connection& to, std::int64_t& last_key) {
     if (!wanted) continue;
     const std::string& name = wanted->gates.back();
     const std::string_view line = r.blob(3).substr(0, r.blob(3).find('\n'));
-    parked.run(r.integer(0), r.integer(1), kStoredNever, id_in_line(line), cancellable_since(line), blob_view{name},
-               wanted->ticket);
+    parked.run(r.integer(0), r.integer(1), kStoredNever, id_in_line(line, r.text(4)), cancellable_since(line),
+               blob_view{name}, wanted->ticket);
     last_key += gate.run(last_key + 1, name);
     old_permit.run(name, wanted->ticket);
   }

@@ -42,9 +42,9 @@ struct permit_row {
 class usable_rests {
  public:
   /// The statements are kRestsAfter, kSetPermits and kDropPermit.
-  usable_rests(gate_row& g, unix_ms now, statement& after, statement& set, statement& drop)
-      : g_(g), now_(now), after_(after), set_(set), drop_(drop) {
-    if (g.waiting <= 0 || g.held >= g.most || surplus() <= 0) return;
+  usable_rests(gate_row& g, std::int64_t most, unix_ms now, statement& after, statement& set, statement& drop)
+      : g_(g), most_(most), now_(now), after_(after), set_(set), drop_(drop) {
+    if (g.waiting <= 0 || g.held >= most || surplus() <= 0) return;
     std::vector<std::int64_t> over;
     for (rows r = after_.query(g.key, unix_ms{0}, std::int64_t{0}); r.next() && row_of(r).permits <= surplus();) {
       passed_ = row_of(r);
@@ -75,13 +75,14 @@ class usable_rests {
 
  private:
   static permit_row row_of(const rows& r) { return {r.integer(0), r.integer(1), permits_in_row(r.text(2))}; }
-  [[nodiscard]] std::int64_t surplus() const { return g_.held + g_.resting - ignored_ - g_.most; }
+  [[nodiscard]] std::int64_t surplus() const { return g_.held + g_.resting - ignored_ - most_; }
   permit_row next() {
     rows r = after_.query(g_.key, passed_.rests_until, passed_.n);
     return r.next() ? row_of(r) : permit_row{};
   }
 
   gate_row& g_;
+  const std::int64_t most_;
   const unix_ms now_;
   statement& after_;
   statement& set_;
@@ -115,6 +116,10 @@ class gate_store::gate_change {
     gate_row* const g = find(entry.gate);
     if (g == nullptr) return std::nullopt;
     const blob_view key{entry.key};
+    if (entry.value.empty() && is_numbers_gate(entry.gate)) {
+      g->failed = g->entries -= prepared(sql::kDropNumber).run(g->key, key);
+      return std::nullopt;
+    }
     const blob_view value{entry.value};
     const std::int64_t failed = entry.failed ? 1 : 0;
     if (prepared(sql::kAddEntry).run(s_.next_seq(), g->key, key, failed, now_, value) != 0) {
@@ -174,7 +179,8 @@ class gate_store::gate_change {
       }
     }
     if (back.most != 0) g->most = back.most;
-    if (back.hold.count() > 0) add_rest(*g, now_ + back.hold.count(), g->most);
+    if (back.hold.count() > 0) add_rest(*g, now_ + back.hold.count(), all_.most_of(*g));
+    if (back.plans_again()) plan_again(*g);
     limits_.insert(back.gate);
     const std::optional<permit_row> held = drop_held(*g, back.ticket);
     if (!held) return;
@@ -279,13 +285,14 @@ class gate_store::gate_change {
   }
 
   void save(const gate_row& g) {
-    if (limits_.count(g.name) != 0 && g.held <= 0 && g.resting <= 0 && g.waiting <= 0) {
+    const bool is_idle = limits_.count(g.name) != 0 && g.held <= 0 && g.resting <= 0 && g.waiting <= 0;
+    if (is_idle || (g.entries <= 0 && is_numbers_gate(g.name))) {
       prepared(sql::kDropGate).run(g.key);
       return;
     }
     prepared(sql::kSaveGate)
-        .run(g.key, g.name, g.job, g.owner, g.expires, g.entries, g.failed, std::int64_t{g.sealed}, g.most, g.held,
-             g.resting, g.waiting);
+        .run(g.key, g.name, g.job, g.owner, g.expires, g.entries, g.failed,
+             std::int64_t{g.sealed} + 2 * std::int64_t{g.order.state}, g.most, g.held, g.resting, g.waiting);
   }
 
   bool is_met(const gate_condition& until) {
@@ -356,8 +363,8 @@ class gate_store::gate_change {
     }
   }
 
-  /// Removes the permits of a ticket, and lets its message out if that waits for their rest.
-  std::optional<permit_row> drop_held(gate_row& g, const std::string& ticket) {
+  /// Removes the permits of a ticket. With `lets_out`, also lets its message out if that waits for their rest.
+  std::optional<permit_row> drop_held(gate_row& g, const std::string& ticket, bool lets_out = true) {
     permit_row held;
     std::string job;
     {
@@ -368,7 +375,7 @@ class gate_store::gate_change {
     }
     prepared(sql::kDropPermit).run(held.n);
     g.held = std::max<std::int64_t>(g.held - held.permits, 0);
-    if (held.rests_until > now_) end_wait(g, ticket, job);
+    if (lets_out && held.rests_until > now_) end_wait(g, ticket, job);
     return held;
   }
 
@@ -378,20 +385,52 @@ class gate_store::gate_change {
     g.resting += permits;
   }
 
+  void plan_again(gate_row& g) {
+    if (g.held + g.resting >= all_.most_of(g)) return;
+    for (const parked_row& p : all_of(prepared(sql::kPlannedAt).query(blob_view{g.name}, now_))) {
+      const std::optional<permit_row> held = p.is_delayed ? drop_held(g, p.ticket, false) : std::nullopt;
+      if (!held) continue;
+      add_rest(g, held->rests_until, held->permits);
+      ++g.waiting;
+      set_due(p, kNeverDue);
+    }
+  }
+
+  void set_due(const parked_row& p, unix_ms due) {
+    s_.drop_delayed(p.due, p.msg, p.queue);
+    s_.add_delayed(std::min(due, kStoredNever), p.msg, p.queue, p.jobs, p.bytes);
+    prepared(sql::kSetParkedDue).run(p.msg, std::min(due, kStoredNever));
+    prepared(sql::kSetBodyDue).run(p.msg, due);
+  }
+
+  /// The message that is to get the next permit, if there is one.
+  std::vector<parked_row> next_waiting(const gate_row& g) {
+    std::vector<parked_row> oldest = all_of(prepared(sql::kOldestAhead).query(blob_view{g.name}));
+    for (const job_priority p : g.order.now()) {
+      if (!oldest.empty()) break;
+      oldest = all_of(prepared(sql::kOldestWaiting).query(blob_view{g.name}, blob_view{priority_word(p)}));
+    }
+    return oldest;
+  }
+
   void hand_out_permits(gate_row& g) {
     // An older program subtracts only one for each row that it removes.
     if (g.held > 0 && !prepared(sql::kHasHolder).query(g.key).next()) g.held = 0;
-    usable_rests rests(g, now_, prepared(sql::kRestsAfter), prepared(sql::kSetPermits), prepared(sql::kDropPermit));
-    while (g.waiting > 0 && g.held < g.most) {
-      std::vector<parked_row> oldest = all_of(prepared(sql::kOldestAhead).query(blob_view{g.name}));
-      if (oldest.empty()) oldest = all_of(prepared(sql::kOldestWaiting).query(blob_view{g.name}));
+    const std::int64_t most = g.waiting > 0 ? all_.most_of(g) : g.most;
+    usable_rests rests(g, most, now_, prepared(sql::kRestsAfter), prepared(sql::kSetPermits),
+                       prepared(sql::kDropPermit));
+    while (g.waiting > 0 && g.held < most) {
+      std::vector<parked_row> oldest = next_waiting(g);
       if (oldest.empty()) {
         g.waiting = 0;
       } else if (!oldest.front().is_delayed) {
         remove(oldest.front());
       } else {
-        const std::int64_t cost = std::min<std::int64_t>(oldest.front().until.cost(), g.most);
-        if (g.held + cost > g.most) break;
+        const gate_condition& until = oldest.front().until;
+        const std::int64_t cost = std::min<std::int64_t>(until.cost(), most);
+        const bool fits = g.held + cost <= most;
+        if (until.entries == 0) fits ? g.order.started() : g.order.stay(until.priority());
+        if (!fits) break;
         g.held += cost;
         give_permits(g, std::move(oldest.front()), cost, rests.take());
       }
@@ -409,10 +448,7 @@ class gate_store::gate_change {
       g.held -= cost;
     if (due == now_) return let_out(std::move(p));
     --g.waiting;
-    s_.drop_delayed(p.due, p.msg, p.queue);
-    s_.add_delayed(due, p.msg, p.queue, p.jobs, p.bytes);
-    prepared(sql::kSetParkedDue).run(p.msg, due);
-    prepared(sql::kSetBodyDue).run(p.msg, due);
+    set_due(p, due);
   }
 
   gate_store& all_;

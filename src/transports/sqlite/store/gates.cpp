@@ -4,7 +4,9 @@
 #include <algorithm>
 #include <utility>
 
+#include "base/text.hpp"
 #include "message/ids.hpp"
+#include "transports/place_at_gate.hpp"
 #include "transports/sqlite/file/gate_schema.hpp"
 #include "transports/sqlite/file/schema.hpp"
 #include "transports/sqlite/store/store.hpp"
@@ -14,8 +16,6 @@ namespace leveret::core::sqlite {
 namespace {
 
 constexpr std::int64_t kTrimGateRows = 500;
-/// The number of messages to count in front of one that waits for a permit. It takes some milliseconds.
-constexpr std::int64_t kMaxWaitingCounted = 100'000;
 
 gate_row gate_of(const rows& r) {
   return {r.integer(0),
@@ -25,11 +25,12 @@ gate_row gate_of(const rows& r) {
           r.integer(4),
           r.count(5),
           r.count(6),
-          r.integer(7) != 0,
+          r.integer(7) % 2 != 0,
           r.count(8),
           r.count(9),
           r.count(10),
-          r.count(11)};
+          r.count(11),
+          {static_cast<std::uint32_t>(r.count(7) / 2)}};
 }
 
 gate_info info_of(const gate_row& g) {
@@ -85,7 +86,7 @@ bool gate_store::exist() {
 void gate_store::create_tables() {
   if (created_) return;
   if (!exist()) s_.db_.execute(sql::kGateSchema);
-  s_.db_.execute(sql::kAheadIndex);
+  s_.db_.execute(sql::kWaitingIndexes);
   exist_ = created_ = true;
 }
 
@@ -95,6 +96,17 @@ std::optional<gate_row> gate_store::find(const std::string& name) {
   rows r = prepared(sql::kGate).query(name);
   if (!r.next()) return std::nullopt;
   return gate_of(r);
+}
+
+std::int64_t gate_store::most_of(const gate_row& g) {
+  const number_keys at(g.name);
+  const std::optional<gate_row> numbers = g.most == kNoLimit || at.gate.empty() ? std::nullopt : find(at.gate);
+  if (!numbers) return g.most;
+  for (const std::string& key : at.keys) {
+    rows r = prepared(sql::kEntry).query(numbers->key, blob_view{key});
+    if (r.next()) return parse_number<std::uint32_t>(r.blob(3)).value_or(g.most);
+  }
+  return g.most;
 }
 
 std::string gate_store::queue_name(std::int64_t queue) {
@@ -201,16 +213,12 @@ message_page gate_store::browse(const browse_query& query, std::optional<std::in
     found.msg.queue = queue_name(p.queue);
     found.until = p.until;
     if (query.id.empty() || !query.counts || !p.waits_for_permit()) continue;
-    std::int64_t count = 0;
-    const auto add = [&](const char* select, std::int64_t low, std::int64_t high) {
-      rows between = prepared(select).query(blob_view{p.until.gate}, low, high);
-      while (count <= kMaxWaitingCounted && between.next()) ++count;
-    };
-    const bool is_ahead = p.until.entries == 1;
-    add(is_ahead ? sql::kAheadBetween : sql::kWaitingBetween, 0, p.msg);
-    if (!is_ahead) add(sql::kAheadBetween, p.msg, INT64_MAX);
-    found.jobs_before = static_cast<std::uint64_t>(std::min(count, kMaxWaitingCounted));
-    found.more_before = count > kMaxWaitingCounted;
+    place_at_gate place(found);
+    for (rows w = prepared(sql::kWaitingAt).query(blob_view{p.until.gate}, place_at_gate::kCounted); w.next();) {
+      const gate_condition until{{}, w.integer(1) == 1 ? 1u : 0u, std::string(w.blob(2)), std::string(w.blob(3))};
+      place.add(until, w.integer(0) - p.msg, 1, until.cost());
+    }
+    place.finish(find(p.until.gate).value_or(gate_row{}).order);
   }
   return page;
 }

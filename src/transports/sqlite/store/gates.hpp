@@ -32,6 +32,7 @@ struct gate_row {
   std::int64_t held = 0;
   std::int64_t resting = 0;
   std::int64_t waiting = 0;
+  permit_order order{};
 };
 
 struct parked_row {
@@ -102,6 +103,8 @@ class gate_store {
   /// Prepares a statement at its first use, because the tables may not exist before.
   [[nodiscard]] statement& prepared(const char* text);
   [[nodiscard]] std::optional<gate_row> find(const std::string& name);
+  /// The number of permits that applies.
+  [[nodiscard]] std::int64_t most_of(const gate_row& g);
   [[nodiscard]] std::vector<gate_info> longest_waits(const std::string& prefix, unix_ms now);
   [[nodiscard]] std::string queue_name(std::int64_t queue);
   /// Deletes the rows that `select` finds as key and size, until `budget` is used up.

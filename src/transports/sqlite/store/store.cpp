@@ -8,8 +8,10 @@
 #include "base/faults.hpp"
 #include "base/system.hpp"
 #include "message/queue_names.hpp"
+#include "message/turns.hpp"
 #include "transports/sqlite/file/schema.hpp"
 #include "transports/stored_headers.hpp"
+#include "transports/stored_jobs.hpp"
 
 namespace leveret::core::sqlite {
 
@@ -348,6 +350,12 @@ bool store::drop_delayed(unix_ms due, message_key msg, queue_key queue) {
 }
 
 void store::publish(const message& m, queue_key queue, unix_ms now, std::int64_t place) {
+  if (asks_for_turn(m)) {
+    gate_changes joining;
+    joining.parked.push_back(waiting_for_turn(m));
+    gates_.change(joining, now);
+    return;
+  }
   const message_key msg = next_seq();
   const auto bytes = static_cast<std::int64_t>(m.data.size());
   const auto jobs = static_cast<std::int64_t>(m.jobs);

@@ -42,6 +42,8 @@ void intake::step(publish_op& op) {
              {}};
     } else if (!queue) {
       out = {publish_status::refused, no_queue("publish to", m.queue, file_.at.path), {}};
+    } else if (m.has_its_key) {
+      file_.db.publish(m, *queue, now);
     } else if (auto holder = file_.db.find_other_holder(m, now)) {
       out.existing = std::move(*holder);
     } else {

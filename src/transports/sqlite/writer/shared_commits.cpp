@@ -1,5 +1,7 @@
 #include "transports/sqlite/writer/shared_commits.hpp"
 
+#include "message/turns.hpp"
+
 namespace leveret::core::sqlite {
 
 namespace {
@@ -12,7 +14,8 @@ constexpr std::chrono::hours kKeepReceipts{24 * 30};
 
 void shared_commits::offer(const publish_op& op, turn_watch& watch, std::chrono::milliseconds patience) {
   const outside_sqlite outside;
-  is_offered_ = file_.offered.offer(op.messages.front(), watch, patience);
+  // A process of an older release would take a message that asks for its turn for a delayed one.
+  is_offered_ = !asks_for_turn(op.messages.front()) && file_.offered.offer(op.messages.front(), watch, patience);
 }
 
 bool shared_commits::withdraw(publish_op& op, bool has_lock) {

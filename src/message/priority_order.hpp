@@ -12,6 +12,9 @@ namespace leveret::core {
 /// Each thread has one, or several threads share one under a lock.
 class priority_order {
  public:
+  priority_order() = default;
+  explicit priority_order(std::uint32_t starts) noexcept : starts_(starts) {}
+
   /// For the next start: the priorities in the order in which to look for a job.
   [[nodiscard]] const std::array<job_priority, 3>& now() const noexcept {
     using order = std::array<job_priority, 3>;
