@@ -53,75 +53,75 @@ nav:
   - comparison.md
   - brokers.md
   - Tasks:
-      - Writing tasks: tasks.md
-      - states.md
-      - failures.md
-      - results.md
-      - cancellation.md
-      - middleware.md
-      - periodic-tasks.md
-      - workflows.md
-      - steps.md
-      - changing-workflows.md
-      - rate-limits.md
-      - batch-tasks.md
-      - priorities.md
-      - ordering.md
-      - duplicates.md
-      - types.md
-      - compute.md
-      - testing.md
+      - Writing tasks: tasks/tasks.md
+      - tasks/states.md
+      - tasks/failures.md
+      - tasks/results.md
+      - tasks/cancellation.md
+      - tasks/middleware.md
+      - tasks/periodic-tasks.md
+      - tasks/workflows.md
+      - tasks/steps.md
+      - tasks/changing-workflows.md
+      - tasks/rate-limits.md
+      - tasks/batch-tasks.md
+      - tasks/priorities.md
+      - tasks/ordering.md
+      - tasks/duplicates.md
+      - tasks/types.md
+      - tasks/compute.md
+      - tasks/testing.md
   - Workers:
-      - Running workers: workers.md
-      - queues.md
-      - logging.md
-      - dashboard.md
-      - troubleshooting.md
+      - Running workers: workers/workers.md
+      - workers/queues.md
+      - workers/logging.md
+      - workers/dashboard.md
+      - workers/troubleshooting.md
   - Frameworks:
-      - transactions.md
-      - django.md
-      - django-tasks.md
-      - fastapi.md
-      - flask.md
-      - asyncio.md
-      - notebooks.md
-      - celery.md
-      - celery-migration.md
-      - celery-own-api.md
-      - other-programs.md
-      - examples.md
+      - frameworks/transactions.md
+      - frameworks/django.md
+      - frameworks/django-tasks.md
+      - frameworks/fastapi.md
+      - frameworks/flask.md
+      - frameworks/asyncio.md
+      - frameworks/notebooks.md
+      - frameworks/celery.md
+      - frameworks/celery-migration.md
+      - frameworks/celery-own-api.md
+      - frameworks/other-programs.md
+      - frameworks/examples.md
   - Production:
-      - guarantees.md
-      - deployment.md
-      - systems.md
-      - checking-deployments.md
-      - monitoring.md
-      - retention.md
-      - sqlite.md
-      - postgresql.md
-      - rabbitmq.md
-      - rabbitmq-differences.md
-      - rabbitmq-without-sql.md
-      - rabbitmq-clusters.md
-      - redis.md
-      - security.md
-      - upgrade.md
-      - performance.md
+      - production/guarantees.md
+      - production/deployment.md
+      - production/systems.md
+      - production/checking-deployments.md
+      - production/monitoring.md
+      - production/retention.md
+      - production/sqlite.md
+      - production/postgresql.md
+      - production/rabbitmq.md
+      - production/rabbitmq-differences.md
+      - production/rabbitmq-without-sql.md
+      - production/rabbitmq-clusters.md
+      - production/redis.md
+      - production/security.md
+      - production/upgrade.md
+      - production/performance.md
   - C++:
-      - cpp-tasks.md
-      - cpp-workers.md
-      - cpp-types.md
-      - cpp-sending.md
-      - cpp-building.md
-      - cmake.md
+      - cpp/cpp-tasks.md
+      - cpp/cpp-workers.md
+      - cpp/cpp-types.md
+      - cpp/cpp-sending.md
+      - cpp/cpp-building.md
+      - cpp/cmake.md
   - Reference:
-      - python-api.md
-      - cpp-api.md
-      - cli.md
-      - json-output.md
-      - configuration.md
-      - errors.md
-      - workflow-reference.md
-      - rabbitmq-faults.md
+      - reference/python-api.md
+      - reference/cpp-api.md
+      - reference/cli.md
+      - reference/json-output.md
+      - reference/configuration.md
+      - reference/errors.md
+      - reference/workflow-reference.md
+      - reference/rabbitmq-faults.md
       - limits.md
-      - glossary.md
+      - reference/glossary.md

@@ -254,7 +254,7 @@ def table(rows: list[Row]) -> str:
         figure = f"{row.median:,.{0 if row.unit == IDEAL else 1}f}{', cut' * row.cut}"
         return figure if row.load is None else f"{figure} ({row.load} %)"
 
-    lines = ["![Percent of the ideal by the number of workers](images/fleet.svg)", ""]
+    lines = ["![Percent of the ideal by the number of workers](../images/fleet.svg)", ""]
     for unit in MEASURES:
         found = {(r.comparison, system_of(r).name, r.x or 0): r for r in rows if (r.part, r.unit) == ("fleet", unit)}
         if not found:

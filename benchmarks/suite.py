@@ -239,7 +239,7 @@ def arguments() -> argparse.Namespace:
         parser.error("--best leaves out rows that the manual needs: use it without --publish")
     if chosen.publish:
         chosen.output, chosen.page = ROOT / "benchmarks/results.json", ROOT / "benchmarks/README.md"
-        chosen.summary, chosen.plots = ROOT / "docs/performance.md", ROOT / "docs/images"
+        chosen.summary, chosen.plots = ROOT / "docs/production/performance.md", ROOT / "docs/images"
     if unknown := [part for part in chosen.parts if part not in PARTS]:
         parser.error(f"no part is called {', '.join(unknown)}; there are {', '.join(PARTS)}")
     return chosen

@@ -17,7 +17,7 @@ function(leveret_missing library for_apt for_apk for_dnf)
   endif()
   if(ARGN)
     message(FATAL_ERROR "leveret needs ${library}, but ${package} has version ${ARGN}: use a newer system "
-      "(see docs/systems.md), or build a newer version and add it to PKG_CONFIG_PATH")
+      "(see docs/production/systems.md), or build a newer version and add it to PKG_CONFIG_PATH")
   endif()
   message(FATAL_ERROR "leveret needs ${library}: install ${package} (${how})")
 endfunction()

@@ -98,7 +98,9 @@ def too_old(needs: Sequence[Need]) -> str:
             module, oldest = need.oldest
             version = subprocess.check_output(["pkg-config", "--modversion", module], text=True).strip()
             found.append(f"{module} {oldest} or newer, but {need.name_for(managers()[0])} has version {version}")
-    remedy = "use a newer system (see docs/systems.md), or build a newer version and add it to PKG_CONFIG_PATH"
+    remedy = (
+        "use a newer system (see docs/production/systems.md), or build a newer version and add it to PKG_CONFIG_PATH"
+    )
     return f"leveret needs {'; and '.join(found)}: {remedy}" if found else ""
 
 

@@ -130,4 +130,4 @@ def reference() -> str:
 
 def on_page_markdown(markdown: str, page: Any, **_others: Any) -> str:
     """Add the reference to its page. mkdocs calls this for each page."""
-    return markdown + reference() if page.file.src_uri == "cpp-api.md" else markdown
+    return markdown + reference() if page.file.src_uri == "reference/cpp-api.md" else markdown

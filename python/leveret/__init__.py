@@ -161,7 +161,8 @@ if not TYPE_CHECKING:  # otherwise type checkers would accept every name
                 if "cannot open shared object" in str(error) or "Error loading shared library" in str(error):
                     error.msg = (
                         f"cannot load Leveret's core: {error}; install the system's package of that library. "
-                        "A wheel needs libsqlite3-0 and libssl3 on Debian; docs/systems.md lists all packages"
+                        "A wheel needs libsqlite3-0 and libssl3 on Debian; "
+                        "docs/production/systems.md lists all packages"
                     )
                 raise
         if name == "__version__":

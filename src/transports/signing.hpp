@@ -1,6 +1,6 @@
 /// Signed messages: an HMAC-SHA-256 over everything that determines what a message does. Without a key, nobody can
 /// write, change or move a message undetected. contracts/README.md, Signatures, defines the signed bytes.
-/// docs/security.md says what is not protected.
+/// docs/production/security.md says what is not protected.
 ///
 /// A process with keys signs everything that it publishes, and accepts only signed messages.
 #pragma once

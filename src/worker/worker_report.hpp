@@ -57,7 +57,7 @@ struct worker_facts {
   std::vector<std::string> former_queues;  ///< it reads these too (former_queues.hpp)
 };
 
-/// A JSON object. docs/json-output.md has its schema (`leveret inspect workers --json`).
+/// A JSON object. docs/reference/json-output.md has its schema (`leveret inspect workers --json`).
 [[nodiscard]] std::string worker_report(const worker_facts& facts);
 /// The `tasks` of such a report. Nullopt if its worker has stopped, or if it has no such member.
 [[nodiscard]] std::optional<std::string> tasks_of_live_worker(std::string_view report);

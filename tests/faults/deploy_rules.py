@@ -1,4 +1,6 @@
-"""Holds the ledger of a day with a deployment against one more rule. docs/deployment.md has it in the same words.
+"""Holds the ledger of a day with a deployment against one more rule.
+
+docs/production/deployment.md has it in the same words.
 
 The ledger has these entries too:
 

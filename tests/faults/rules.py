@@ -1,4 +1,6 @@
-"""Holds the ledger of a day against the nine rules of a job's life. docs/guarantees.md has them in the same words.
+"""Holds the ledger of a day against the nine rules of a job's life.
+
+docs/production/guarantees.md has them in the same words.
 
 To add a check, write a function that yields a Breach for each job that breaks a rule, and add it to CHECKS.
 """

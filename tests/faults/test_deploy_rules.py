@@ -182,4 +182,4 @@ def test_fifty_seeds_have_each_change_and_each_kind_of_rollout() -> None:
 
 
 def test_the_manual_has_the_same_words() -> None:
-    assert WORDS in (ROOT / "docs/deployment.md").read_text()
+    assert WORDS in (ROOT / "docs/production/deployment.md").read_text()

@@ -376,7 +376,7 @@ def test_a_hundred_seeds_have_all_that_the_tables_have() -> None:
     assert {plan.network for plan in plans} == {*NETWORKS}
 
 
-@pytest.mark.parametrize(("page", "texts"), [("guarantees.md", RULES.values()), ("brokers.md", EXCEPTIONS)])
+@pytest.mark.parametrize(("page", "texts"), [("production/guarantees.md", RULES.values()), ("brokers.md", EXCEPTIONS)])
 def test_the_manual_has_the_same_words(page: str, texts: list[str]) -> None:
     without_links = re.sub(r"\[([^]]*)]\([^)]*\)", r"\1", (ROOT / "docs" / page).read_text())
     words = " ".join(without_links.replace("**", "").split())

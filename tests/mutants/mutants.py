@@ -24,7 +24,7 @@ class Mutant(NamedTuple):
 
 
 class RuleMutant(NamedTuple):
-    """A fault in one file that the model test must report as a breach of one rule of docs/guarantees.md."""
+    """A fault in one file that the model test must report as a breach of one rule of docs/production/guarantees.md."""
 
     name: str
     file: str

@@ -52,7 +52,7 @@ def until(true):
 class Site:
     """The site. Its database is a SQLite file without `database`, and its broker then is the default one."""
 
-    def __init__(self, folder, *, database=None, settings="", page="django.md"):
+    def __init__(self, folder, *, database=None, settings="", page="frameworks/django.md"):
         self.folder = folder
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("LEVERET_")}
         self.environment["XDG_STATE_HOME"] = str(folder)

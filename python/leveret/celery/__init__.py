@@ -1,6 +1,6 @@
 """Celery's interface on Leveret: a Celery application changes its imports, its broker's URL and its worker's command.
 
-What is not supported raises `leveret.Unsupported` with the remedy. docs/celery.md lists the differences.
+What is not supported raises `leveret.Unsupported` with the remedy. docs/frameworks/celery.md lists the differences.
 """
 
 import sys

@@ -170,7 +170,7 @@ def test_stop_returns_an_older_job_after_the_grace_period(app):
 
 def test_the_cells_of_the_manual_run(notebook, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
-    for block in blocks((ROOT / "docs/notebooks.md").read_text()):
+    for block in blocks((ROOT / "docs/frameworks/notebooks.md").read_text()):
         if block.language == "python":
             names = notebook(block.text)
         else:

@@ -83,8 +83,8 @@ def test_the_manual_names_the_packages_of_a_build() -> None:
     backend = runpy.run_path(str(ROOT / "scripts/build_backend.py"))
     for manager, verb in backend["MANAGERS"].items():
         command = " ".join([manager, verb, *(need.name_for(manager) for need in backend["TO_BUILD"])])
-        assert command in (ROOT / "docs/systems.md").read_text()
-    assert "(docs/systems.md#build-from-source)" in (ROOT / "README.md").read_text()
+        assert command in (ROOT / "docs/production/systems.md").read_text()
+    assert "(docs/production/systems.md#build-from-source)" in (ROOT / "README.md").read_text()
 
 
 def test_workflows_pin_the_actions_that_they_use() -> None:

@@ -19,7 +19,8 @@ CPP = runpy.run_path(str(ROOT / "scripts/cpp_reference.py"))
 
 
 def test_the_page_names_each_public_module():
-    assert re.findall(r"^::: (.+)$", (ROOT / "docs/python-api.md").read_text(), re.MULTILINE) == MODULES + FRAMEWORKS
+    page = (ROOT / "docs/reference/python-api.md").read_text()
+    assert re.findall(r"^::: (.+)$", page, re.MULTILINE) == MODULES + FRAMEWORKS
 
 
 def source_of(module):

@@ -1,4 +1,4 @@
-"""The messages that docs/troubleshooting.md quotes are still those of the source, so that readers find theirs."""
+"""The messages that docs/workers/troubleshooting.md quotes are still in the source, so that readers find theirs."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from support.paths import ROOT
 if TYPE_CHECKING:
     from pathlib import Path
 
-PAGE = (ROOT / "docs/troubleshooting.md").read_text()
+PAGE = (ROOT / "docs/workers/troubleshooting.md").read_text()
 SOURCES = (
     "python/leveret/**/*.py",
     "src/**/*.[ch]pp",

@@ -265,7 +265,7 @@ while not stopped.wait(0.05):
 )
 def test_a_site_follows_the_manual_to_leveret_and_back(site_on, old, new):
     site = site_on(old, new)
-    page = blocks((ROOT / "docs/celery-migration.md").read_text())
+    page = blocks((ROOT / "docs/frameworks/celery-migration.md").read_text())
     dry_run, new_worker, save_revoked, migrate, old_worker, back = (each.text[2:].strip() for each in page)
     sent = []
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.long("has a broker of its own set up, limited, stopped or killed")
 
-GUIDE = ROOT / "docs"
+GUIDE = ROOT / "docs/production/redis.md"
 PASSWORD = "canary-8"  # noqa: S105 - of a user of a private server
 
 
@@ -111,8 +111,8 @@ def test_what_is_left_of_a_virtual_hosts_limits_is_told(managed: Managed) -> Non
 
 
 def rights_of_the_guide() -> list[str]:
-    """Return the rights that docs/redis.md gives a user of Redis."""
-    [rights] = re.findall(r"redis-cli ACL SETUSER leveret on '>password' (.*)", (GUIDE / "redis.md").read_text())
+    """Return the rights that docs/production/redis.md gives a user of Redis."""
+    [rights] = re.findall(r"redis-cli ACL SETUSER leveret on '>password' (.*)", GUIDE.read_text())
     return shlex.split(rights)
 
 

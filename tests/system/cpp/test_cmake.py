@@ -1,4 +1,4 @@
-"""The project of docs/cmake.md with Leveret's source inside it, and on a machine that does not have its build."""
+"""The project of docs/cpp/cmake.md with Leveret's source inside it, and on a machine that does not have its build."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_a_project_compiles_leveret_as_a_part_of_itself_and_runs_elsewhere(tmp_p
     project = tmp_path / "physics"
     (project / "third_party").mkdir(parents=True)
     (project / "third_party/leveret").symlink_to(ROOT)
-    for block in blocks((ROOT / "docs/cmake.md").read_text()):
+    for block in blocks((ROOT / "docs/cpp/cmake.md").read_text()):
         if "." in block.title:
             (project / block.title).write_text(block.text)
     listed = project / "CMakeLists.txt"

@@ -84,7 +84,7 @@ def test_a_crash_in_python_has_its_frames_with_and_without_faulthandler(service,
 
 
 def test_address_sanitizer_as_the_manual_loads_it_survives_an_exception_and_reports_a_crash(service):
-    (loading,) = re.findall(r"\$ (LD_PRELOAD=.*) leveret run", (ROOT / "docs/cmake.md").read_text())
+    (loading,) = re.findall(r"\$ (LD_PRELOAD=.*) leveret run", (ROOT / "docs/cpp/cmake.md").read_text())
     service.send("soon", False, max_retries=0)  # noqa: FBT003 - the job's argument
     service.send("crash", "")
     worker = f"{loading} leveret worker {service.plugin} --url {service.broker.url} --queue jobs --threads 1 --burst"

@@ -1,4 +1,4 @@
-"""Each type of docs/types.md crosses between the languages, both ways, and comes back as what it was."""
+"""Each type of docs/tasks/types.md crosses between the languages, both ways, and comes back as what it was."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.long("compiles programs and plugins")
 
 
-PAGE = ROOT / "docs/types.md"
+PAGE = ROOT / "docs/tasks/types.md"
 
 
 class Color(enum.Enum):

@@ -57,6 +57,6 @@ for settings, text in (({"time_limit": 5}, "use hard_limit"), ({"max_retries": -
 
 def test_the_keywords_of_a_task_win_over_the_options_of_its_backend(tmp_path):
     settings = 'TASKS["once"] = {**TASKS["default"], "OPTIONS": {"max_retries": 1, "expires": 600}}'
-    site = Site(tmp_path, settings=settings, page="django-tasks.md")
+    site = Site(tmp_path, settings=settings, page="frameworks/django-tasks.md")
     site.append("shop/tasks.py", TASKS)
     site.run(PROGRAM)

@@ -87,7 +87,7 @@ def signals_of(result):
 
 
 def site_of(folder, settings="", database=None):
-    site = Site(folder, database=database, settings=SETTINGS + settings, page="django-tasks.md")
+    site = Site(folder, database=database, settings=SETTINGS + settings, page="frameworks/django-tasks.md")
     site.append("shop/tasks.py", TASKS)
     return site
 
@@ -287,7 +287,7 @@ assert (done.return_value, done.args, done.attempts) == (1, {args}, 1), done
 
 @pytest.mark.long("starts Django's test runner")
 def test_djangos_tests_run_tasks_with_an_engine(tmp_path):
-    assert "Ran 1 test" in Site(tmp_path, page="django-tasks.md").python("manage.py", "test")
+    assert "Ran 1 test" in Site(tmp_path, page="frameworks/django-tasks.md").python("manage.py", "test")
     assert not (tmp_path / "leveret.db").exists()
 
 
@@ -305,7 +305,7 @@ assert [each.exception_class for each in failed.errors] == [leveret.JobDead]
 @pytest.mark.long("starts two workers in a program with Django")
 def test_a_site_that_has_copied_the_backend_of_an_earlier_example_works_and_can_move(tmp_path):
     copy = '{"BACKEND": "leveret_backend.LeveretBackend", "OPTIONS": {"url": f"sqlite:///{BASE_DIR}/leveret.db"}}'
-    site = Site(tmp_path, settings=f'PACKAGE = TASKS\nTASKS = {{"default": {copy}}}', page="django-tasks.md")
+    site = Site(tmp_path, settings=f'PACKAGE = TASKS\nTASKS = {{"default": {copy}}}', page="frameworks/django-tasks.md")
     site.append("shop/tasks.py", "@task\ndef broken():\n    raise LookupError\n")
     shutil.copy(Path(__file__).parent / "copied/leveret_backend.py", tmp_path)
     site.run(f"""{PROGRAM}

@@ -296,7 +296,7 @@ def test_a_test_engine_sends_immediately(eager):
 def test_each_program_of_the_manual_ships_its_order(postgres, url, tmp_path):
     postgres.sql("CREATE TABLE orders (id serial, item text)", role="app")
     environment = {**os.environ, "LEVERET_URL": url, "DATABASE_URL": postgres.url}
-    programs = [block for block in blocks((ROOT / "docs/transactions.md").read_text()) if block.title]
+    programs = [block for block in blocks((ROOT / "docs/frameworks/transactions.md").read_text()) if block.title]
     for block in programs:
         write_file(block, tmp_path)
     for block in programs[1:]:

@@ -1,4 +1,4 @@
-/// Gives back what it gets, in every C++ type of docs/types.md, and sends jobs to Python handlers.
+/// Gives back what it gets, in every C++ type of docs/tasks/types.md, and sends jobs to Python handlers.
 #include <array>
 #include <cstdint>
 #include <leveret/producer.hpp>

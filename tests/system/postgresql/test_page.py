@@ -10,7 +10,7 @@ from support.pages import BIN, blocks
 from support.paths import ROOT
 from support.postgresql_schema import query
 
-PAGE = (ROOT / "docs/postgresql.md").read_text()
+PAGE = (ROOT / "docs/production/postgresql.md").read_text()
 
 
 def test_the_code_of_the_page_does_what_it_says(postgres):

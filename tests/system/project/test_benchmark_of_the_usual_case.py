@@ -86,7 +86,7 @@ def test_the_readme_and_the_manual_have_the_figures_of_the_stored_run():
     assert part.headline(rows) in readme
     assert suite.bulk.table(rows) in readme
     assert len(suite.bulk.table(rows).splitlines()) == 2 + len(suite.bulk.SHOWN)
-    assert suite.bulk.sends_table(rows) in (ROOT / "docs/performance.md").read_text()
+    assert suite.bulk.sends_table(rows) in (ROOT / "docs/production/performance.md").read_text()
     assert "not measured" not in suite.bulk.sends_table(rows)
 
 

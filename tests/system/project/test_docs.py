@@ -7,14 +7,13 @@ from typing import TYPE_CHECKING
 
 import pytest
 from support.pages import Page, PageError, blocks
-from support.paths import ROOT
+from support.paths import DOCS, ROOT, manual_pages
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-DOCS = ROOT / "docs"
-PAGES = sorted(DOCS.glob("*.md"))
-SEQUELS = {"cpp-tasks.md": [DOCS / "cpp-building.md", DOCS / "cpp-sending.md"]}
+PAGES = manual_pages()
+SEQUELS = {DOCS / "cpp/cpp-tasks.md": [DOCS / "cpp/cpp-building.md", DOCS / "cpp/cpp-sending.md"]}
 """Pages that use the files and the worker of another page."""
 FIRST_PAGES = [page for page in PAGES if not any(page in sequels for sequels in SEQUELS.values())]
 NOT_RUN = {"not run: it sets up the tests themselves"}
@@ -26,7 +25,7 @@ NOT_RUN = {"not run: it sets up the tests themselves"}
 @pytest.mark.long("runs the whole manual")
 def test_every_block_of_the_page_does_what_it_says(page: Path, tmp_path: Path) -> None:
     with Page(page, tmp_path) as reader:
-        reader.run(*SEQUELS.get(page.name, []))
+        reader.run(*SEQUELS.get(page, []))
 
 
 @pytest.mark.parametrize("page", [ROOT / "README.md", *PAGES], ids=lambda path: path.stem)
@@ -48,7 +47,7 @@ def test_the_index_of_decisions_has_each_with_its_title() -> None:
 
 def test_the_site_has_every_page_once() -> None:
     listed = re.findall(r"(\S+\.md)", (ROOT / "mkdocs.yml").read_text().split("\nnav:", 1)[1])
-    assert sorted(listed) == [page.name for page in PAGES]
+    assert sorted(DOCS / name for name in listed) == PAGES
 
 
 @pytest.mark.parametrize("page", [*PAGES, ROOT / "benchmarks/README.md"], ids=lambda path: path.stem)

@@ -1,4 +1,4 @@
-"""Jobs from programs without Leveret: the page docs/other-programs.md, and each mistake that it names."""
+"""Jobs from programs without Leveret: the page docs/frameworks/other-programs.md, and each mistake that it names."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def site(node, tmp_path):
 
 
 def test_the_page_loses_no_job(tmp_path):
-    page = list(blocks((ROOT / "docs/other-programs.md").read_text()))
+    page = list(blocks((ROOT / "docs/frameworks/other-programs.md").read_text()))
     for block in page:
         write_file(block, tmp_path)
     prepare, work, look = (block.text.splitlines() for block in page if block.language == "console")

@@ -16,10 +16,9 @@ import leveret
 import pytest
 from support.compiled import compiled
 from support.pages import BIN, Page, blocks, write_file
-from support.paths import ROOT
+from support.paths import DOCS, ROOT, manual_pages
 from support.processes import PATIENCE, until
 
-DOCS = ROOT / "docs"
 ENVIRONMENT = {
     **{name: value for name, value in os.environ.items() if not name.startswith("LEVERET_")},
     "PATH": f"{BIN}{os.pathsep}{os.environ['PATH']}",
@@ -51,8 +50,8 @@ def started(words, folder):
 
 
 def test_each_file_of_code_in_the_manual_is_used_by_a_block_or_a_test():
-    pages = {page.name: list(blocks(page.read_text())) for page in DOCS.glob("*.md")}
-    pages["cpp-tasks.md"] += pages.pop("cpp-building.md")  # it goes on there
+    pages = {str(page.relative_to(DOCS)): list(blocks(page.read_text())) for page in manual_pages()}
+    pages["cpp/cpp-tasks.md"] += pages.pop("cpp/cpp-building.md")  # it goes on there
     unused = [
         f"{name}: {block.title}"
         for name, found in pages.items()
@@ -83,7 +82,7 @@ def test_the_dashboard_lets_colleagues_in_through_a_proxy(tmp_path):
 
             yield ask
 
-    with_login, with_proxy = commands("dashboard.md")
+    with_login, with_proxy = commands("workers/dashboard.md")
     with served(with_login) as ask:
         action = {"X-Leveret": "1", "Content-Type": "application/json", "Origin": "https://jobs.example.com"}
         headers, _ = ask("act/login", action, b'{"user": "team", "password": "correct horse"}')
@@ -95,7 +94,7 @@ def test_the_dashboard_lets_colleagues_in_through_a_proxy(tmp_path):
 @pytest.mark.nightly("compiles, and reads all of a system directory; test_examples.py runs the same programs")
 def test_the_commands_of_the_examples_run(tmp_path):
     (tmp_path / "examples").symlink_to(ROOT / "examples")
-    *with_workers, checksums = commands("examples.md")
+    *with_workers, checksums = commands("frameworks/examples.md")
     page = tmp_path / "page.md"
     for build, worker, producer in (with_workers[:3], with_workers[3:]):
         page.write_text(
@@ -116,7 +115,8 @@ def test_the_command_of_the_model_runs():
 
 @pytest.mark.long("compiles")
 def test_a_search_stops_at_its_soft_limit(tmp_path):
-    worker = started(["leveret", "worker", plugin("cpp-tasks.md", "search.cpp", tmp_path), "--threads", "1"], tmp_path)
+    library = plugin("cpp/cpp-tasks.md", "search.cpp", tmp_path)
+    worker = started(["leveret", "worker", library, "--threads", "1"], tmp_path)
     with worker, leveret.App(f"sqlite:///{tmp_path}/leveret.db") as app:
         assert app.send_task("search", [1]).result(PATIENCE) > 0
         with pytest.raises(leveret.JobDead, match="no map for -1") as caught:
@@ -128,13 +128,13 @@ def test_a_search_stops_at_its_soft_limit(tmp_path):
 def test_a_large_picture_travels_by_its_name(tmp_path):
     picture = tmp_path / "picture"
     picture.write_bytes(os.urandom(2 << 20))
-    with leveret.App("memory://large") as app, app.worker(plugins=[plugin("cpp-types.md", "large.cpp", tmp_path)]):
+    with leveret.App("memory://large") as app, app.worker(plugins=[plugin("cpp/cpp-types.md", "large.cpp", tmp_path)]):
         assert Path(app.send_task("sharpen", [picture]).result(PATIENCE)).read_bytes() == picture.read_bytes()
 
 
 @pytest.mark.long("starts two workers")
 def test_workers_start_with_the_options_of_the_unit_and_of_the_pod(tmp_path):
-    page = (DOCS / "deployment.md").read_text()
+    page = (DOCS / "production/deployment.md").read_text()
     (unit,), (image,), (pod,) = (
         re.findall(rf"^ *{start}(.*)$", page, re.MULTILINE) for start in ("ExecStart=", "ENTRYPOINT ", "args: ")
     )
@@ -149,6 +149,6 @@ def test_workers_start_with_the_options_of_the_unit_and_of_the_pod(tmp_path):
 
 
 def test_neither_the_unit_nor_the_pod_gives_a_worker_up_because_of_its_broker():
-    page = (DOCS / "deployment.md").read_text()
+    page = (DOCS / "production/deployment.md").read_text()
     assert "\nStartLimitIntervalSec=0\n" in page.partition("[Unit]")[2].partition("[Service]")[0]
     assert re.findall(r"(?:startup|liveness)Probe:\s+httpGet: { path: (/\w+)", page) == ["/livez", "/livez"]

@@ -49,7 +49,7 @@ with Engine(app) as engine:
     engine.advance(5)
     print(job.state())
 """
-    assert printed("middleware.md", program) == ["scheduled", "succeeded"]
+    assert printed("tasks/middleware.md", program) == ["scheduled", "succeeded"]
 
 
 def test_an_order_is_shipped_after_its_commit(printed):
@@ -66,7 +66,7 @@ with Engine(app) as engine:
     buy("hay")
     print(engine.sent()[0].args)
 """
-    assert printed("tasks.md", program) == ["[(1, 'hay')]", "(1,)"]
+    assert printed("tasks/tasks.md", program) == ["[(1, 'hay')]", "(1,)"]
 
 
 def test_each_month_is_closed_on_its_last_day(printed):
@@ -76,7 +76,11 @@ from months import app
 with Engine(app, now=datetime(2027, 1, 20, tzinfo=UTC)) as engine:
     engine.advance(75 * 86_400)
 """
-    assert printed("periodic-tasks.md", program) == ["closing 2027-01-31", "closing 2027-02-28", "closing 2027-03-31"]
+    assert printed("tasks/periodic-tasks.md", program) == [
+        "closing 2027-01-31",
+        "closing 2027-02-28",
+        "closing 2027-03-31",
+    ]
 
 
 def test_enabled_rows_of_the_table_are_sent(printed):
@@ -90,7 +94,7 @@ with Engine(app) as engine:
     engine.advance(86_400)
     print([job.args for job in engine.sent()])
 """
-    assert printed("periodic-tasks.md", program) == ["[('cooks',)]"]
+    assert printed("tasks/periodic-tasks.md", program) == ["[('cooks',)]"]
 
 
 def test_an_invalid_expression_in_the_table_stops_no_later_row(printed):
@@ -106,7 +110,7 @@ try:
 except ValueError as error:
     print(str(error).partition(":")[0])
 """
-    assert printed("periodic-tasks.md", program) == ["b", 'row "a"']
+    assert printed("tasks/periodic-tasks.md", program) == ["b", 'row "a"']
 
 
 def test_the_code_is_mailed_before_the_newsletter(printed):
@@ -117,7 +121,7 @@ with Engine(app) as engine:
     send_code("eve")
     engine.run_until_idle()
 """
-    assert printed("priorities.md", program) == ["Your code to eve", "News to ann", "News to bob"]
+    assert printed("tasks/priorities.md", program) == ["Your code to eve", "News to ann", "News to bob"]
 
 
 def test_an_interrupted_export_removes_its_file(printed):
@@ -131,7 +135,7 @@ with app.worker():
     job.cancel(terminate=True)
     print(*(ended.state for ended in app.results([job], timeout=60)), os.path.exists("rows.part"))
 """
-    assert printed("cancellation.md", program) == ["cancelled False"]
+    assert printed("tasks/cancellation.md", program) == ["cancelled False"]
 
 
 def test_a_long_handler_gives_way_to_a_stopping_worker(printed):
@@ -146,4 +150,4 @@ with crawler.app.worker(grace=3600) as worker:
     counts = worker.stop()
 print(counts.retried + counts.returned, counts.dead, job.state())
 """
-    assert printed("workers.md", program) == ["1 0 queued"]
+    assert printed("workers/workers.md", program) == ["1 0 queued"]

@@ -247,7 +247,7 @@ def test_a_cpp_handler_gets_the_headers_in_each_attempt(connect):
 
 def test_the_page_calls_a_task_and_shows_the_line_of_the_error(connect, tmp_path):
     caller = connect()
-    page = list(blocks((ROOT / "docs/other-programs.md").read_text()))
+    page = list(blocks((ROOT / "docs/frameworks/other-programs.md").read_text()))
     for block in page:
         write_file(block, tmp_path)
     (line,) = (block.text.strip() for block in page if block.language == "json")

@@ -1,4 +1,4 @@
-"""What a deployment does to waiting jobs: the table of docs/deployment.md, row by row."""
+"""What a deployment does to waiting jobs: the table of docs/production/deployment.md, row by row."""
 
 import json
 import re
@@ -94,7 +94,7 @@ def problems(version):
 
 
 def test_each_row_of_the_table_has_a_test():
-    table = (ROOT / "docs/deployment.md").read_text().partition("| change |")[2]
+    table = (ROOT / "docs/production/deployment.md").read_text().partition("| change |")[2]
     assert set(re.findall(r"^\| (.+?) \|", table, re.MULTILINE)) - {"---"} == TESTED
     others = "".join(each.read_text() for each in (ROOT / "tests/python").rglob("test_*.py"))
     assert [name for name in ELSEWHERE.values() if f"def {name}(" not in others] == []

@@ -409,7 +409,7 @@ def test_with_redis_a_job_without_a_result_is_not_running_until_the_next_report(
 
 def test_a_user_of_redis_with_the_documented_rights_replays_and_erases(with_redis) -> None:
     site = with_redis
-    assert RIGHTS.replace("~leveret:result:* ~leveret:once:* ", "") in (ROOT / "docs/redis.md").read_text()
+    assert RIGHTS.replace("~leveret:result:* ~leveret:once:* ", "") in (ROOT / "docs/production/redis.md").read_text()
     site.redis.cli("ACL", "SETUSER", "default", "-@all", "resetkeys", *RIGHTS.split())
     job = site.tasks.fails_once.options(max_retries=0, id="order-17").send()
     for command in (("dead", "replay", "--yes", "--queue", site.queue), ("jobs", "erase", "--yes")):

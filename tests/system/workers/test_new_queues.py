@@ -94,7 +94,8 @@ def test_queues_are_created_without_a_permission_for_the_count_of_creations(node
 
 @pytest.mark.nightly("starts a server twice")
 def test_the_manuals_command_starts_a_queue_that_a_crash_has_left_without_a_leader(effects, tmp_path):
-    assert f"rabbitmqctl eval '{ELECT_LEADERS}'" in (Path(__file__).parents[3] / "docs/rabbitmq.md").read_text()
+    guide = (Path(__file__).parents[3] / "docs/production/rabbitmq.md").read_text()
+    assert f"rabbitmqctl eval '{ELECT_LEADERS}'" in guide
     with RabbitNode() as node:
         run_a_job(node.url, "mail")
         node.ctl("eval", "dets:delete(ra_directory_reverse, '%2F_mail')")  # as in the queue's first second

@@ -241,7 +241,7 @@ def test_without_permission_to_read_nothing_is_consumed(
 
 
 def test_the_permissions_that_the_guide_names_are_enough(node: RabbitNode, tmp_path: Path, effects: Path) -> None:
-    guide = (ROOT / "docs/rabbitmq.md").read_text()
+    guide = (ROOT / "docs/production/rabbitmq.md").read_text()
     patterns = re.findall(r"^rabbitmqctl set_permissions -p shop shop '(.*)' '(.*)' '(.*)'$", guide, re.MULTILINE)[0]
     node.ctl("add_vhost", "shop")
     node.ctl("add_user", "shop", PASSWORD)

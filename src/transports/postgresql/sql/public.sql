@@ -1,5 +1,6 @@
 R"sql(
--- SQL for people: `send` and four views. Their names, parameters and columns are public; docs/postgresql.md has them.
+-- SQL for people: `send` and four views. Their names, parameters and columns are public;
+-- docs/production/postgresql.md has them.
 --
 -- Functions in a view run with the reader's rights and search_path. So those below read no table.
 

@@ -10,7 +10,7 @@
 namespace leveret::core::rabbitmq {
 
 /// Address and login of one server of a URL:
-/// `amqp[s]://[user[:password]@]host[:port][,host[:port]]…[/vhost][?name=value&…]`. docs/rabbitmq.md has the
+/// `amqp[s]://[user[:password]@]host[:port][,host[:port]]…[/vhost][?name=value&…]`. docs/production/rabbitmq.md has the
 /// parameters.
 struct endpoint {
   bool tls = false;
