@@ -199,13 +199,22 @@ def test_a_later_send_stays_behind_a_transaction_that_joins_in_several_steps(pos
         assert "behind 4,101 jobs" in command("jobs", "why", last.id, "--url", url).stdout
 
 
-def test_a_schema_of_an_earlier_release_refuses_until_its_owner_has_upgraded_it(postgres):
+@pytest.mark.parametrize(
+    "change",
+    [
+        "DROP FUNCTION leveret.v1_orders_keys",
+        "CREATE OR REPLACE FUNCTION leveret.store_messages(messages leveret.v1_message[]) RETURNS void "
+        "LANGUAGE sql AS ''",
+    ],
+    ids=["never upgraded", "set up again"],
+)
+def test_a_schema_of_an_earlier_release_refuses_until_its_owner_has_upgraded_it(postgres, change):
     url, role = postgres.new_url(), f"role_{secrets.token_hex(4)}"
     app, own, _ = ledger(url)
     app.queues()
     sender, book, _ = ledger(f"{postgres.add_role(role, 'word')}?schema={schema_of(url)}", limit=at_most(1))
     query(url, "SELECT leveret.allow(%s, 'sender')", role)
-    query(url, "DROP FUNCTION leveret.v1_orders_keys")
+    query(url, change)
     with app, sender:
         for refused in (lambda: book.send("a", 0), lambda: sender.set_limit("book", 2)):
             with pytest.raises(leveret.Unsupported, match="run leveret setup"):
@@ -219,10 +228,13 @@ def test_rabbitmq_needs_a_sql_store_of_its_own(node, url_on):
     app, book, _ = ledger(f"{first}?results={store}")
     with app:
         book.send("a", 0)
-    for url, remedy in ((second, "results="), (f"{second}?results={store}", "run leveret setup")):
+    for url, error, remedy in (
+        (second, leveret.Unsupported, "results="),
+        (f"{second}?results={store}", leveret.PublishRefused, "run leveret setup"),
+    ):
         app, book, _ = ledger(url)
         with app:
-            with pytest.raises(leveret.Unsupported, match=f"strict order.*{remedy}"):
+            with pytest.raises(error, match=f"strict order.*{remedy}"):
                 book.send("a", 0)
             with pytest.raises(leveret.SendManyError, match=f"strict order.*{remedy}"):
                 book.send_many([("a", 0)])

@@ -5,10 +5,15 @@ R"sql(
 -- row of `delayed` that is due, has a gate, and is not parked. The next v1_publish for its key parks it, or else the
 -- worker that finds it due. Arrivals join in the order of their numbers, so none is overtaken by a later send.
 
--- The functions of an earlier release know nothing of turns, numbers and priorities. They lack this one.
-CREATE OR REPLACE FUNCTION v1_orders_keys() RETURNS boolean LANGUAGE sql AS $$
-  SELECT true
-$$;
+-- The functions of an earlier release know nothing of turns, numbers and priorities. They lack this one, unless
+-- an earlier release's setup has replaced the others.
+CREATE OR REPLACE FUNCTION v1_orders_keys() RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+  IF (SELECT strpos(prosrc, 'arrival_in') = 0 FROM pg_proc WHERE oid = 'store_messages(v1_message[])'::regprocedure) THEN
+    RAISE 'an earlier release has set up the schema' USING ERRCODE = 'undefined_function';
+  END IF;
+  RETURN true;
+END $$;
 
 -- The first header of an arrival has its gate, its `since` and its job. Null for other messages.
 CREATE OR REPLACE FUNCTION arrival_in(headers bytea) RETURNS bytea[] LANGUAGE plpgsql IMMUTABLE AS $$
