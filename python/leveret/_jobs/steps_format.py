@@ -5,7 +5,7 @@ src/message/gates.hpp lists the gates. That of a job's steps has these entries, 
 | key | value |
 | --- | --- |
 | `step NAME` | a `Step`. That of a function also has `ms`: how long it took |
-| `failed NAME` | the exception of a step, if the handler has caught it and gone on. Empty if it has then raised it |
+| `failed NAME` | the exception of a step, if the handler has caught it and gone on. Empty if it was taken back |
 | `failed NAME⇥wait N` | that of the N-th wait for the step's children |
 | `failed NAME⇥cause` | the exception from outside the steps that has led to this undo |
 | `failed NAME⇥timeout N` | the N-th timeout around the step has ended after it, and before the next call |

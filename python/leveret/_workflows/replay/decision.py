@@ -5,16 +5,17 @@ Plain and async calls go through `admit`, `decide` and `begin`, in that order. T
 | if | the call | in |
 | --- | --- | --- |
 | the run is over, or has used the name for a call that has not failed | raises | `admit` |
-| it is new, and a timeout has taken only one of two runs another way | fails as diverged | `decide` |
+| it is new, and a timeout has taken only one of two runs another way | raises RuntimeError, and may be retried | `decide` |
 | it is new, and an exception outside the steps has led an earlier run to an undo | raises that exception | `decide` |
 | it has failed in an earlier run, which went on to another call | raises the stored error | `decide` |
 | it is new, and the job is cancelled and catches that | raises the cancellation | `decide` |
-| its name is stored for another kind of call | fails as diverged | `begin` |
+| its name is stored for another kind of call | raises ValueError: dead unless it is caught | `begin` |
 | its result is stored | returns the stored value | `begin` |
 | it is new, and the job is cancelled or the worker is about to stop | ends the run | `begin` |
 | it is new | runs | `begin` |
 
 So a failure is stored only by the next call, and a step that has ended its run by failing is new in the retry.
+A stored failure is taken back if the run ends with it and only steps have followed: see `Failures.judge`.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 A call *depends on* each earlier failure of its run, except those next to which it runs as an older sibling, unless
 their task has caught them and returned. Before it begins, these failures are stored. One kind is taken back: that with
-which the run then ends, if only plain steps have depended on it. A failure on which nothing depends is never stored, so
-the next run tries again.
+which the run then ends, if only `step` calls have depended on it. A failure on which nothing depends is never stored,
+so the next run tries again.
 """
 
 from __future__ import annotations
