@@ -203,8 +203,10 @@ def test_a_later_send_stays_behind_a_transaction_that_joins_in_several_steps(pos
     "change",
     [
         "DROP FUNCTION leveret.v1_orders_keys",
-        "CREATE OR REPLACE FUNCTION leveret.store_messages(messages leveret.v1_message[]) RETURNS void "
-        "LANGUAGE sql AS ''",
+        (
+            "CREATE OR REPLACE FUNCTION leveret.store_messages(messages leveret.v1_message[]) RETURNS void "
+            "LANGUAGE sql AS ''"
+        ),
     ],
     ids=["never upgraded", "set up again"],
 )

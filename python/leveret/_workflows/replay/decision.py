@@ -5,7 +5,7 @@ Plain and async calls go through `admit`, `decide` and `begin`, in that order. T
 | if | the call | in |
 | --- | --- | --- |
 | the run is over, or has used the name for a call that has not failed | raises | `admit` |
-| it is new, and a timeout has taken only one of two runs another way | raises RuntimeError, and may be retried | `decide` |
+| it is new, and a timeout has taken only one of two runs another way | raises RuntimeError; is retried | `decide` |
 | it is new, and an exception outside the steps has led an earlier run to an undo | raises that exception | `decide` |
 | it has failed in an earlier run, which went on to another call | raises the stored error | `decide` |
 | it is new, and the job is cancelled and catches that | raises the cancellation | `decide` |
