@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._jobs.steps_format import Step
 
-__all__ = ["Group", "Selection", "count_dead", "dead_with_id", "group_dead", "list_dead"]
-
 
 class Group(NamedTuple):
     """The dead jobs of one task with one cause."""

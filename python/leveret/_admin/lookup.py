@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from leveret._admin.queues import QueueStats
     from leveret._core import Client, JobView
 
-__all__ = ["CUT_SHORT", "Details", "Found", "cancel", "final_state", "find_job", "has_place", "hook_errors", "look_up"]
-
 CUT_SHORT = "only 10,000 messages are searched beyond the index of ids, so run leveret setup or try jobs list --task"
 
 

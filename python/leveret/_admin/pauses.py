@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
-__all__ = ["PAUSED", "PURGED", "PausedQueue", "note_purged", "pause", "paused_queues", "resume"]
-
 PAUSED = "pause/"
 PURGED = "purged/"
 

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from leveret._admin.workers import WorkerReport
     from leveret._core import Client
 
-__all__ = ["QueueTotal", "Queues", "unread_queues", "with_busy_readers"]
-
 _SOON, _AGAIN = 2.0, 60.0
 """Seconds after which RabbitMQ is asked again for a queue that was not there: first soon, since a new user sends the
 first job in these minutes, then ever later, since RabbitMQ logs each such question."""

@@ -23,7 +23,8 @@ from leveret._admin.names import (
 )
 from leveret._admin.pauses import paused_queues
 from leveret._admin.queue_notes import notes_of
-from leveret._admin.queue_stats import QueueStats, with_held_jobs
+from leveret._admin.queue_stats import QueueStats as QueueStats  # noqa: PLC0414 - others import it from here
+from leveret._admin.queue_stats import with_held_jobs
 from leveret._admin.workers import workers
 from leveret._base.errors import NotFound
 
@@ -32,26 +33,6 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
     from leveret._structs import QueueCounts
-
-__all__ = [
-    "Queue",
-    "QueueStats",
-    "beside",
-    "check_exists",
-    "check_name",
-    "declare",
-    "family",
-    "has_some",
-    "known_queues",
-    "list_queues",
-    "maybe",
-    "oldest_wait",
-    "queues_to_search",
-    "shards",
-    "side_queues",
-    "stats_of",
-    "with_pauses",
-]
 
 _NAMED = 10
 """Queues named in an error."""

@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from leveret._admin.queues import QueueStats
     from leveret._core import Client
 
-__all__ = ["ahead"]
-
 _AT_ONCE = 16
 
 

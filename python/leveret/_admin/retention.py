@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._tasks.registry import AnyApp
 
-__all__ = ["DeletingOldDead", "OldDead"]
-
 _SHORTEST = 1000
 _LONGEST = 3_600_000
 """The most milliseconds between two checks."""

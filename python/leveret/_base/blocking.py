@@ -14,21 +14,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator
     from types import FrameType
 
-__all__ = [
-    "CALL_INSTEAD",
-    "in_cell",
-    "is_green",
-    "new_lock",
-    "original",
-    "refuse_in_loop",
-    "start_thread",
-    "tell_of_wait",
-    "wait",
-    "warn_in_loop",
-    "warn_of_blocking",
-    "without_loop_warning",
-]
-
 T = TypeVar("T")
 
 CALL_INSTEAD = "write job.call(task.args(...)) with job = leveret.current_job(), which waits without a thread"

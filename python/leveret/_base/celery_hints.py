@@ -9,8 +9,6 @@ from leveret._base.config import nearest
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
-__all__ = ["instead_of", "method_instead_of"]
-
 _INSTEAD = {
     "acks_late": "leave it out, since all jobs are acknowledged late; for jobs that must not run twice, use "
     "max_crashes=1",

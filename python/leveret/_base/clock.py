@@ -10,8 +10,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
-__all__ = ["monotonic", "now", "told_by"]
-
 _engines: list[Callable[[], int]] = []
 
 monotonic = partial(time.clock_gettime, time.CLOCK_MONOTONIC)

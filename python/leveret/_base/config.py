@@ -15,25 +15,6 @@ from leveret._base.durations import seconds_of
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = [
-    "KEYS",
-    "PROCESS_NUMBER",
-    "Key",
-    "Setting",
-    "bytes_of",
-    "encoding_of",
-    "from_project",
-    "if_on_other_file",
-    "lookup",
-    "project_file",
-    "settings",
-    "text_of",
-    "trim_variables",
-    "unknown_variables",
-    "url",
-    "word",
-]
-
 PREFIX = "LEVERET_"
 PROCESS_NUMBER = "LEVERET_PROCESS_NUMBER"
 """The variable that a worker sets in each of its processes. It is not a setting."""

@@ -10,8 +10,6 @@ from leveret._base.clock import now
 if TYPE_CHECKING:
     from datetime import timedelta
 
-__all__ = ["duration", "milliseconds", "moment", "seconds", "seconds_of"]
-
 _LONGEST = 100 * 365 * 86_400.0
 """100 years. Longer durations are mistakes, and would overflow clocks."""
 

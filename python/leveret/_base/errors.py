@@ -8,30 +8,6 @@ from typing import TYPE_CHECKING, Any, Protocol
 if TYPE_CHECKING:
     from datetime import timedelta
 
-__all__ = [
-    "BrokerUnavailable",
-    "Closed",
-    "Error",
-    "JobCancelled",
-    "JobDead",
-    "JobExpired",
-    "JobFailed",
-    "NotFound",
-    "PublishRefused",
-    "PublishUnknown",
-    "Reject",
-    "ResultMismatch",
-    "ResultTimeout",
-    "RetryAfter",
-    "SoftTimeLimit",
-    "StorageFailed",
-    "TimedOut",
-    "Unsupported",
-    "Waiting",
-    "make_ordinary",
-    "ordinary",
-]
-
 
 _TRACEBACK = "Traceback (most recent call last):"
 NOTES = "\n\nNotes:\n"

@@ -11,8 +11,6 @@ from importlib import import_module
 from operator import attrgetter
 from typing import Any, TypeVar
 
-__all__ = ["FORMER", "add_former_names", "with_former_names"]
-
 _Class = TypeVar("_Class", bound=type)
 
 

@@ -10,8 +10,6 @@ import sys
 from collections.abc import Sequence
 from typing import Any, Protocol, overload
 
-__all__ = ["Ids", "in_url", "is_made", "made_at", "shown_id", "split_id", "uuid_as_text", "with_slash"]
-
 _MOST_LINES = 1_048_576
 """Of a message."""
 _IN_URL = re.compile(

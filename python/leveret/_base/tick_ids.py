@@ -10,8 +10,6 @@ from hashlib import blake2b
 from random import getrandbits
 from uuid import UUID
 
-__all__ = ["TICK", "ZONE", "message_id", "shift_of", "tick_of"]
-
 TICK = "leveret-tick"
 """The header with the time, for jobs whose ids the application chooses."""
 ZONE = "leveret-zone"

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
     from leveret._core import PendingJob
 
-__all__ = ["Coroutines", "cancel_coroutines", "running_coroutines"]
-
 _PATIENCE = 1.0
 """Seconds that cancelled coroutines get to finish."""
 

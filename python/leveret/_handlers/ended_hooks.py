@@ -47,8 +47,6 @@ if TYPE_CHECKING:
     from leveret._types.arguments import Parameter
 
 
-__all__ = ["ENDED_TASK", "ended_task"]
-
 ENDED_TASK = "leveret.ended"
 
 _MOST_RETRIES = 30

@@ -57,8 +57,6 @@ if TYPE_CHECKING:
     from leveret._workflows.steps import Steps
     from leveret._workflows.waiting import Wait
 
-__all__ = ["FAILED", "REJECTED", "RETRY_AFTER", "Handler", "Handlers", "Told", "Verdict", "prepare"]
-
 # leveret_outcome of leveret/abi.h.
 FAILED = 1
 REJECTED = 2

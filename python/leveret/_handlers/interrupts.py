@@ -25,8 +25,6 @@ from leveret._tasks.current_job import current, current_job
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["cancel", "clear_pending", "cut_off", "interrupt_by_signal", "limited", "options"]
-
 options = {"interrupts": "catchable"}
 """What `leveret worker --interrupts` says for this process."""
 

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from leveret._base.awaiting import GetLoop
     from leveret._tasks.current_job import CurrentJob
 
-__all__ = ["surrounded"]
-
 
 class _AsExceptions:
     """Lets `except Exception` in middleware catch `Reject` and `RetryAfter`, but not in the handler itself."""

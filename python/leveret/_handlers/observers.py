@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from leveret._options.settings import Policy
     from leveret._tasks.middleware import Middleware
 
-__all__ = ["NativeAttempt", "NativeFailure", "flush", "flushes", "native_watchers", "refused", "watchers", "watching"]
-
 # leveret_outcome of leveret/abi.h.
 _SUCCEEDED = 0
 _FAILED = 1

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from leveret._options.settings import Policy
     from leveret._tasks.current_job import CurrentJob
 
-__all__ = ["Failures", "capture_refused", "flush_events"]
-
 _FLUSH = 4.0
 """Seconds. A worker that stops waits 5 s for its processes."""
 

@@ -11,8 +11,6 @@ from leveret._base.errors import NOTES
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["LONGEST_MESSAGE", "LONGEST_TEXT", "because", "cut", "headline", "inner_frames", "text_of"]
-
 LONGEST_TEXT = 4000
 """The most bytes of a failure's text. A record has a little more room, for what the host adds."""
 LONGEST_MESSAGE = 900

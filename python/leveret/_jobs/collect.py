@@ -26,14 +26,6 @@ if TYPE_CHECKING:
     Place = tuple[Outcomes, int]
     """A send, and the position of one of its messages, counted from 0."""
 
-__all__ = [
-    "REPLAYED",
-    "as_completed",
-    "as_completed_async",
-    "in_order",
-    "in_order_async",
-]
-
 _SLICE = 0.25
 """Seconds after which outcomes that other threads received are noticed."""
 _AT_ONCE = 10_000

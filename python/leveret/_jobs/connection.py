@@ -22,17 +22,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._jobs.receiver import Kept, Pump
 
-__all__ = [
-    "GRACE",
-    "Connection",
-    "EagerSends",
-    "RunningWorker",
-    "close_all",
-    "disconnect_all",
-    "notice_fork",
-    "running_workers",
-]
-
 T = TypeVar("T")
 
 _LARGEST_MESSAGE = 1 << 20

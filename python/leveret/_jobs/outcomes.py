@@ -40,8 +40,6 @@ if TYPE_CHECKING:
     from leveret._jobs.receiver import Waiter
     from leveret._jobs.uncommitted import Uncommitted
 
-__all__ = ["Outcomes"]
-
 _SHARED_WAIT = 0.5
 """Seconds after which a waiting thread checks whether another thread or an event loop received its result."""
 _SHARED_FOR = 1.0

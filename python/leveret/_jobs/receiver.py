@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     Waiter: TypeAlias = "asyncio.Future[Row[Any]] | Arrivals"
     _Awaited: TypeAlias = "dict[tuple[Kept, int], tuple[Client | None, _Outcomes]]"
 
-__all__ = ["LOOK_AGAIN", "Arrivals", "Kept", "Pump", "fetch"]
-
 LOOK_AGAIN = 0.05
 """Seconds between two requests to a store, which does not push results."""
 

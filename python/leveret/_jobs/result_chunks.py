@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     from leveret._types.shapes import Shape
 
-__all__ = ["ERASED", "REPLAYED", "ChunkReader", "Row"]
-
 T = TypeVar("T")
 
 REPLAYED = "replayed"

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final, Literal, TypeAlias
 
-__all__ = ["FINAL", "FINISHED", "UNFINISHED", "UNSEEN", "WAITING", "JobState"]
-
 JobState: TypeAlias = Literal[
     "scheduled", "queued", "running", "parked", "succeeded", "dead", "expired", "cancelled", "pending", "unknown"
 ]

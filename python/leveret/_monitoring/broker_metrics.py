@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     Rows: TypeAlias = list[tuple[Any, ...]]
     """The arguments of `leveret._monitoring.metrics.Family`."""
 
-__all__ = ["Reader", "Watch"]
-
 _ROLE = "metrics"
 _STEP = 1.0
 """Seconds after which a leader must ask again."""

@@ -14,8 +14,6 @@ from leveret._monitoring.broker_metrics import Watch
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-__all__ = ["OPEN_METRICS", "TEXT", "Family", "answer", "answer_of_queues", "of_worker", "written"]
-
 TEXT = _core.prometheus_type
 OPEN_METRICS = _core.open_metrics_type
 

@@ -16,8 +16,6 @@ from typing import TYPE_CHECKING, Any, cast
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["parse_address", "serve"]
-
 _PATIENCE = 1.0
 """Seconds in which the loop must respond."""
 _MOST_PORT = 65_535

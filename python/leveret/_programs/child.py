@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from leveret._tasks.registry import AnyApp
     from leveret.schedules.supervisor import KeepingSchedules
 
-__all__ = ["command", "main", "share_of_cores"]
-
 _SET_UP = 2
 
 

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 
     from leveret.app import App
 
-__all__ = ["default_app", "if_in_src", "is_app", "load_app", "source_folder"]
-
 _LAST_LINES = 12
 """How many lines of a traceback are shown."""
 _OF_CPP = (".so", ".o", ".cpp", ".cc", ".cxx", ".hpp", ".c", ".h")

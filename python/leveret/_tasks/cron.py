@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from datetime import tzinfo
 
-__all__ = ["Cron", "Every", "When", "cron", "every"]
-
 _MINUTE = 60_000
 _DAY = 86_400_000
 _SHORTEST = 100

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import re
 
-__all__ = ["remedy", "zone_remedy"]
-
 _HABITS = (
     (r"\b(cron_)?tz=", 'give the time zone apart from it: tz="Europe/Berlin", or --tz Europe/Berlin'),
     (r"^@?every\b", "for equal distances use every(minutes=5)"),

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from leveret._core import JobProbe, RunningBatch
     from leveret._workflows.steps import Steps
 
-__all__ = ["CurrentJob", "current_job"]
-
 _LONGEST_TEXT = 1000
 _ZONE = "leveret-zone"
 """`ZONE` of leveret._base.tick_ids, which would slow down `import leveret`."""

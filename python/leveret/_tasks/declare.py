@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from leveret._tasks.sender import P
     from leveret._tasks.spec import Spec
 
-__all__ = ["MOST_NAME_BYTES", "NativeDecorator", "NativeSettings", "TaskDecorator", "TaskSettings", "declare"]
-
 C = TypeVar("C")
 
 MOST_NAME_BYTES = 255

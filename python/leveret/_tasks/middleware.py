@@ -19,17 +19,6 @@ if TYPE_CHECKING:
 else:
     _Ended = object
 
-__all__ = [
-    "EndedJob",
-    "Middleware",
-    "Outgoing",
-    "checked_middleware",
-    "ended_queue",
-    "importable",
-    "outermost_package",
-    "that_define",
-]
-
 
 class Outgoing:
     """A job that is about to be sent. `Middleware.sending` may change its headers, and give it an id.

@@ -23,23 +23,6 @@ if TYPE_CHECKING:
     from leveret._tasks.registry import AnyApp
     from leveret._tasks.task import Args
 
-__all__ = [
-    "ANYBODYS",
-    "Definition",
-    "Group",
-    "Maker",
-    "application_of",
-    "check",
-    "checksum",
-    "decode",
-    "define",
-    "define_line",
-    "encode",
-    "fitting_name",
-    "given_name",
-    "package_of",
-]
-
 ANYBODYS = ""
 """The application name of schedules that any worker can send."""
 _MOST_NAME_BYTES = 200

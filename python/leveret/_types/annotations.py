@@ -17,8 +17,6 @@ from leveret._types.batches import batching_of, hints_of_one
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-__all__ = ["field_hints_of", "hints_of", "is_rearranged", "signature_of"]
-
 
 def signature_of(function: Callable[..., Any], *, typed: bool = True) -> inspect.Signature:
     """Return the signature of a function. Use `hints_of` for its annotations.

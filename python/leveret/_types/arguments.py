@@ -18,8 +18,6 @@ from leveret._types.type_tags import read, read_packed
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-__all__ = ["JobLine", "Parameter", "arguments", "parameters_of", "readable_or_any"]
-
 # The types that need no conversion, as bits that bindings/handlers.cpp knows.
 _TAKEN: dict[object, int] = {int: 1, float: 2, str: 4, bool: 8, None: 16, type(None): 16}
 _ANYTHING = 32

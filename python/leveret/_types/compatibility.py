@@ -13,8 +13,6 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["fits", "misfits"]
-
 
 class _Type(NamedTuple):
     """A parsed type."""

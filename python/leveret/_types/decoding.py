@@ -25,8 +25,6 @@ from leveret._types.objects import MOST_CLASSES, time_class
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-__all__ = ["UNIONS", "decode_hook", "meaning", "mismatch", "model_options", "readable"]
-
 UNIONS = {typing.Union, types.UnionType}
 
 _PLACE = re.compile(r" - at `(?:key` in `)?\$(.*?)`(?= - at `|$)", re.DOTALL)

@@ -20,8 +20,6 @@ from leveret._types.objects import MOST_CLASSES, Real, class_of, fields, is_mode
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["SPELLED", "TEXT_MODULES", "as_read", "is_text", "spelled", "spelled_type", "to_builtins", "unescaped"]
-
 _MASK = "**********"
 """The text that pydantic writes for a secret."""
 _FOR_BYTES = '; for bytes that are not text, set ser_json_bytes="base64" and val_json_bytes="base64" in model_config'

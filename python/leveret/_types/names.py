@@ -10,8 +10,6 @@ import typing
 from collections import abc
 from typing import Any
 
-__all__ = ["fields_of", "type_words"]
-
 _PLAIN: dict[object, str] = {
     int: "integer",
     float: "number",

@@ -34,8 +34,6 @@ from leveret._types.objects import (
     time_class,
 )
 
-__all__ = ["ARRAYS", "NOTHING", "OPEN", "PLAIN", "Shape", "shape_of", "shape_of_class"]
-
 PLAIN = {str, int, float, bool, type(None)}
 ARRAYS: tuple[Any, ...] = (list, tuple, set, frozenset)
 _EXACT = {*PLAIN, bytes, bytearray, Real.date, dt.timedelta, decimal.Decimal, uuid.UUID, typing.Literal}

@@ -23,16 +23,6 @@ from leveret._types.encoding import to_builtins
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = [
-    "IS_BYTES",
-    "KINDS",
-    "Compiled",
-    "any_signature",
-    "compile_signature",
-    "hints_of",
-    "is_hashable",
-]
-
 _Check = typing.Callable[[bytes], "tuple[str, str] | None"]
 _DECIMAL = re.compile(rb'"-?[0-9][0-9.E+-]*"')
 _UNTYPED = describer_of(Any)

@@ -34,8 +34,6 @@ from leveret._types.objects import (
 from leveret._types.packed import as_lists, has_packed, is_packed, with_numbers
 from leveret._types.shapes import ARRAYS, NOTHING, OPEN, Shape, shape_of, shape_of_class
 
-__all__ = ["as_object", "parse", "read", "read_packed", "restore", "restored"]
-
 _log = logging.getLogger("leveret.worker")
 
 _ANNOTATED: Any = typing.Annotated

@@ -13,7 +13,8 @@ import click
 
 from leveret._admin.brokers import file_of, is_in_process
 from leveret._base import config
-from leveret._base.controls import escaped, plain
+from leveret._base.controls import escaped
+from leveret._base.controls import plain as plain  # noqa: PLC0414 - commands use it from here
 from leveret._base.durations import seconds_of
 
 if TYPE_CHECKING:
@@ -27,45 +28,6 @@ if TYPE_CHECKING:
     _Choice = click.Choice[str]
 else:
     _Choice = click.Choice  # not generic before click 8.2
-
-__all__ = [
-    "Names",
-    "Progress",
-    "Seconds",
-    "SqliteFile",
-    "Word",
-    "as_json",
-    "client",
-    "confirm",
-    "connected",
-    "count",
-    "count_option",
-    "emit",
-    "existing_broker",
-    "first_line",
-    "in_table",
-    "job_argument",
-    "job_ids",
-    "json_text",
-    "limit_option",
-    "names",
-    "names_option",
-    "package_folder",
-    "pause_text",
-    "plain",
-    "plain_lines",
-    "plain_url_option",
-    "point_in_time",
-    "print_table",
-    "queue_options",
-    "refuse_blanks",
-    "report",
-    "short_name",
-    "size",
-    "url_given",
-    "url_option",
-    "yes_option",
-]
 
 F = TypeVar("F", bound="Callable[..., Any]")
 

@@ -8,8 +8,6 @@ import click
 
 from leveret.cli import _common
 
-__all__ = ["command"]
-
 
 @click.command("backup", epilog="Example: leveret backup leveret.db /var/backups/leveret-monday.db")
 @click.argument("file", metavar="FILE", type=_common.SqliteFile())

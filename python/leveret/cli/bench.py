@@ -13,8 +13,6 @@ from leveret._tasks.publishing import connection_of
 from leveret.cli import _common
 from leveret.cli.demo import demo_plugin, print_rates, rate, throwaway_url
 
-__all__ = ["command"]
-
 QUEUE = "leveret-bench"
 PATIENCE = 3600.0
 

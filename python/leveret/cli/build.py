@@ -14,9 +14,6 @@ import click
 from leveret.cli import _common, config
 from leveret.cli._describe import tasks_of_plugins
 
-__all__ = ["command"]
-
-
 _PLUGIN: tuple[str, ...] = (
     "-fPIC",
     "-shared",

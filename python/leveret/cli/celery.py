@@ -8,6 +8,4 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     import click
 
-__all__ = ["command"]
-
 command: click.Group = import_module("leveret.celery._command").command

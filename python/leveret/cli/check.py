@@ -15,10 +15,9 @@ from leveret._admin.wording import counted
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Task
-from leveret._types.annotations import signature_of
+from leveret._types.annotations import hints_of, signature_of
 from leveret._types.compatibility import misfits
 from leveret._types.names import type_words
-from leveret._types.signature import hints_of
 from leveret.cli import _common
 
 if TYPE_CHECKING:
@@ -27,8 +26,6 @@ if TYPE_CHECKING:
     from leveret._structs import PluginTask
     from leveret._tasks.task import NativeTask
     from leveret.app import App
-
-__all__ = ["command"]
 
 
 class _Parameter(NamedTuple):

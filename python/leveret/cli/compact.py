@@ -11,8 +11,6 @@ from leveret.cli import _common
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["command"]
-
 
 @click.command("compact", epilog="Example: leveret compact leveret.db")
 @click.argument("file", metavar="FILE", type=_common.SqliteFile())

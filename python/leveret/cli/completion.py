@@ -7,8 +7,6 @@ from click.shell_completion import get_completion_class
 
 from leveret.cli import _common
 
-__all__ = ["command"]
-
 _SHELLS = ("bash", "zsh")
 
 

@@ -13,8 +13,6 @@ from leveret.cli import _common
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["cflags", "command", "libs"]
-
 
 @click.group(
     "config",

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from wsgiref.types import WSGIEnvironment
 
-__all__ = ["command"]
-
 _PASSWORD = "LEVERET_DASHBOARD_PASSWORD"  # noqa: S105 - the name of a variable
 
 

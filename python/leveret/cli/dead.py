@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from leveret._base.long_action import LongAction
 
 
-__all__ = ["command", "replayed"]
-
 _INDENT = 10
 _SHOWN = 5
 """Ids in a report."""

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from leveret._jobs.job import Jobs
     from leveret.app import App
 
-__all__ = ["command", "demo_plugin", "print_rates", "rate", "reference", "throwaway_url"]
-
 QUEUE = "leveret-demo"
 VALUES = 25
 """Jobs carry the values 0 to 24, as the quickstart's do."""

@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._structs import Server
 
-__all__ = ["command"]
-
 OK = "ok"
 WARNING = "warning"
 FAILED = "failed"

@@ -10,8 +10,6 @@ import click
 
 from leveret.cli import _common
 
-__all__ = ["command"]
-
 _PYPROJECT = """[project]
 name = "NAME"
 version = "0.1.0"

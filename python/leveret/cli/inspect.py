@@ -11,8 +11,6 @@ from leveret._base.config import if_on_other_file
 from leveret._base.durations import duration
 from leveret.cli import _common
 
-__all__ = ["command"]
-
 
 @click.group("inspect", epilog="Example: leveret inspect workers --json")
 def command() -> None:

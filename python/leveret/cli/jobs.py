@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from leveret._admin.jobs import Job
     from leveret._core import Client
 
-__all__ = ["command"]
-
 _SHOWN = 60
 """Characters of arguments in a table."""
 _PAUSE = 0.5

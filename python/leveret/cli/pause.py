@@ -9,8 +9,6 @@ import click
 from leveret.cli import _common
 from leveret.errors import NotFound
 
-__all__ = ["command"]
-
 
 @click.command("pause", epilog="Example: leveret pause mail --until '2027-01-04T09:00 Europe/Berlin'")
 @click.argument("queue")

@@ -10,8 +10,6 @@ from leveret._admin.wording import counted
 from leveret.cli import _common
 from leveret.cli._progress import interruption, long_action
 
-__all__ = ["command"]
-
 
 @click.command("purge", epilog="Example: leveret purge native --dead --yes")
 @_common.queue_options

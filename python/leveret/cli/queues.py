@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     from leveret._admin.queues import Queue
 
-__all__ = ["command", "queue_columns"]
-
 _COUNTED_EXACTLY = 10_000
 
 

@@ -12,8 +12,6 @@ from leveret.cli import _common
 if TYPE_CHECKING:
     from leveret._structs import Recovered
 
-__all__ = ["command"]
-
 _SHOWN = 10
 
 

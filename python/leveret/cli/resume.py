@@ -6,8 +6,6 @@ import click
 
 from leveret.cli import _common
 
-__all__ = ["command"]
-
 
 @click.command("resume", epilog="Example: leveret resume mail")
 @click.argument("queue")

@@ -9,8 +9,6 @@ from leveret._base.config import bytes_of
 from leveret._base.errors import PublishRefused
 from leveret.cli import _common
 
-__all__ = ["command", "status"]
-
 
 @click.command("retention", epilog="Example: leveret retention --cap 10GiB")
 @click.option("--cap", metavar="SIZE", help="Set the cap, for all programs of the broker. At first it is 1GiB.")

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from leveret._core import JobView
     from leveret.app import App
 
-__all__ = ["command"]
-
 _QUEUE = "leveret-run"
 """A queue of its own, so that a job which the handler sends is not run as well."""
 

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from leveret._tasks.cron import When
     from leveret.schedules.control import Schedule
 
-__all__ = ["command"]
-
 _MOST_ROWS = 500
 _USAGE = 2
 _LEAST_WORDS = 4

@@ -13,8 +13,6 @@ from leveret._admin.queues import check_name, declare
 from leveret.cli import _common, _policies, _store_owner
 from leveret.cli.doctor import rabbitmq_version
 
-__all__ = ["command"]
-
 _OF_OTHERS = (
     "If a program without Leveret declares one of these queues, name that with --external-queue instead, or let the "
     "program declare it with passive=True. Otherwise RabbitMQ refuses the program with 406."

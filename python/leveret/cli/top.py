@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from leveret._admin.workers import WorkerReport
     from leveret._core import Client
 
-__all__ = ["command"]
-
 _SHOWN_JOBS = 20
 """Those that have run longest."""
 _SHOWN_WORKERS = 12

@@ -17,8 +17,6 @@ from leveret.cli import _common
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["HAND_OVER", "command"]
-
 HAND_OVER = "leveret.worker.hand_over"
 """The key of `Aside.hand_over` in the context's `meta`, if the caller has imported the app that way."""
 _WORDS, _AGAIN = "leveret.worker.words", "leveret.worker.again"

@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from leveret.dashboard.redaction import Hiding
     from leveret.dashboard.scrubbing import Scrubber
 
-__all__ = ["Actions"]
-
 _LONG = 3600.0
 """Seconds that millions of dead jobs may take."""
 _MOST_TIME = 250_000_000_000_000

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret.app import App
 
-__all__ = ["Broker"]
-
 T = TypeVar("T")
 
 _AT_ONCE = 8

@@ -15,8 +15,6 @@ from leveret.dashboard.errors import Refused
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable
 
-__all__ = ["Shared", "SharedAnswers"]
-
 T = TypeVar("T")
 
 _SECONDS = 2.0

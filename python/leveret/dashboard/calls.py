@@ -9,8 +9,6 @@ from typing import Any, cast
 from leveret._admin.calls import named
 from leveret._admin.wording import shortened
 
-__all__ = ["with_texts"]
-
 _SHORT = 120
 """Characters of arguments in a list."""
 _LINE = 100

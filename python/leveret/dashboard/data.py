@@ -36,8 +36,6 @@ if TYPE_CHECKING:
     from leveret.dashboard.poller import Seen, Watch
     from leveret.dashboard.redaction import Hiding
 
-__all__ = ["Data"]
-
 _PAGE = 50
 """Steps of a page."""
 _PATIENCE = 1.0

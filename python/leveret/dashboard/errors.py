@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from threading import Thread
 
-__all__ = ["Refused", "status_of"]
-
 
 class Refused(Exception):  # noqa: N818 - it is an answer
     """Ends a request with a status and a sentence."""

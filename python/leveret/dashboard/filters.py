@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 
     from leveret.dashboard.redaction import Hiding
 
-__all__ = ["ON_PAGE", "STATES", "filter_of", "time_of"]
-
 STATES = {"queued": "queued", "delayed": "scheduled"} | {each: each for each in ("parked", "running", "dead", *FINAL)}
 """The states on the page, and what they are called elsewhere."""
 ON_PAGE = {name: state for state, name in STATES.items()}

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from leveret._admin.queue_totals import QueueTotal
     from leveret._admin.workers import ReportedJob, WorkerReport
 
-__all__ = ["Late", "Recent", "health"]
-
 _LONG_WAIT = 300.0
 """It is a problem if a queue's oldest job has waited for this many seconds, or none has started for as long."""
 _LONG_RUN = 900.0

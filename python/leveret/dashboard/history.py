@@ -33,8 +33,6 @@ if TYPE_CHECKING:
 
     from leveret._admin.workers import WorkerReport
 
-__all__ = ["BOUNDS", "ENDS", "SPANS", "History", "Span", "now_ms", "open_history", "percentile"]
-
 BOUNDS = _core.measure_bounds()
 """The upper bounds of the classes in which workers count durations, in seconds; one more class has all above."""
 ENDS = ("succeeded", "dead", "expired", "cancelled", "retried")

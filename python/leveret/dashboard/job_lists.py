@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from leveret.dashboard.broker import Broker
     from leveret.dashboard.redaction import Hiding
 
-__all__ = ["causes", "jobs"]
-
 _PAGE = 50
 """Jobs of a page."""
 _PATIENCE = 1.0

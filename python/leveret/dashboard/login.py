@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from wsgiref.types import WSGIEnvironment
 
-__all__ = ["Login", "by_proxy", "local_only"]
-
 _log = logging.getLogger("leveret.dashboard")
 _IDLE = 12 * 3600.0
 """Seconds after which an unused session ends."""

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from leveret.dashboard.history import History
     from leveret.dashboard.scrubbing import Scrubber
 
-__all__ = ["Seen", "Watch"]
-
 _EVERY = 5.0
 """Seconds: as often as workers report."""
 _RETURN = 60_000

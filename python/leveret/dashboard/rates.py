@@ -11,8 +11,6 @@ if TYPE_CHECKING:
     from leveret._admin.queues import QueueStats
     from leveret._admin.workers import WorkerReport
 
-__all__ = ["PerSecond", "Rates"]
-
 _LONGEST = 60_000
 _SHORTEST = 4000
 """Milliseconds between two samples that are compared. Workers report every 5 seconds."""

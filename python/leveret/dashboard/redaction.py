@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from leveret._admin.limits import LimitInfo
     from leveret._tasks.registry import AnyApp
 
-__all__ = ["HIDDEN", "LEARNED", "Hiding"]
-
 HIDDEN = "(hidden)"
 LEARNED = "learned by its steps"
 """A field of a job that is never shown: its `Learned`, or None if its handler had values that are not at hand."""

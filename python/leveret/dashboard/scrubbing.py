@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from leveret.dashboard.broker import Broker
     from leveret.dashboard.history import History
 
-__all__ = ["Scrubber"]
-
 _LATE = 15.0
 """Seconds after an erasure in which a worker's report may still bring an error of one of its jobs."""
 _PAGE = 500

@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
     from leveret.dashboard.wsgi import Site
 
-__all__ = ["Server"]
-
 _THREADS = 8
 _SILENT = 60
 """Seconds after which a silent connection is closed."""

@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from leveret.app import App
     from leveret.dashboard.history import History
 
-__all__ = ["Site"]
-
 _PAGE = Path(__file__).parent / "page"
 _TYPES = {
     ".html": "text/html; charset=utf-8",

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     _Route: TypeAlias = tuple[str, str, int, str, int, bool]
     """The fields of their definitions that the jobs of one message have in common."""
 
-__all__ = ["Entry", "Packet", "Sending", "by_name", "pack"]
-
 _MESSAGES = 100
 _MOST_BYTES = 64 << 10
 """The size limit of a message with several jobs."""

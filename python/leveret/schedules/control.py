@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from leveret._tasks.task import Args
     from leveret.schedules.facts import Change
 
-__all__ = ["Schedule", "Schedules", "schedule_as_json", "store"]
-
 _MOST_LOOKS = 100
 
 

@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     _Known: TypeAlias = tuple[tuple[Any, ...] | None, Definition]
     """A schedule's comparison key and its definition."""
 
-__all__ = ["Declared", "declared", "defined", "store_table", "table_changes"]
-
 _MOST_CHECKSUMS = 10_000
 """Of each kind in a `Maker`, which must fit into a fact with room to spare."""
 _SIMPLE = frozenset({str, int, float, bool, type(None)})

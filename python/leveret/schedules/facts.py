@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
-__all__ = ["PART", "Change", "Fact", "Facts", "split"]
-
 Fact: TypeAlias = tuple[str, bytes | None, int]
 """A name, its value or None if it was removed, and the revision."""
 Change: TypeAlias = tuple[str, bytes | None]

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._tasks.schedule import Definition, Group
 
-__all__ = ["LateSchedules"]
-
 _MOST_LOOKS = 100
 """How many messages are looked up at the broker at a time."""
 

@@ -36,8 +36,6 @@ if TYPE_CHECKING:
     from leveret._tasks.registry import AnyApp
     from leveret._tasks.schedule import Definition
 
-__all__ = ["ROLE", "Keeper", "TestKeeper", "Thread", "keep"]
-
 ROLE = "schedules"
 _STEP = 1.0
 """Seconds between two checks of the clock, the leadership and the facts. The clock may be set at any time."""

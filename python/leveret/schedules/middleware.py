@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from leveret._tasks.registry import AnyApp
     from leveret._tasks.schedule import Definition
 
-__all__ = ["line_of"]
-
 
 def line_of(app: AnyApp, definition: Definition, tick: int) -> tuple[str, str]:
     """Return a schedule's job for a tick as an application's middleware wants it sent, and the id that it chose, or "".

@@ -11,8 +11,6 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
-__all__ = ["ends_of", "places_of"]
-
 
 def ends_of(client: Client, jobs: Collection[str]) -> dict[str, str]:
     """Return how jobs have ended, by their ids: as `Job.state()`. Those that wait or run are left out.

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from leveret.schedules.batches import Entry, Packet
     from leveret.schedules.state import Known
 
-__all__ = ["UNDECIDED", "LastJobs"]
-
 UNDECIDED = ""
 """In place of a reason: it is not known yet whether the job has ended."""
 

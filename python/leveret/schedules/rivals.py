@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from leveret.schedules.facts import Facts
     from leveret.schedules.versions import Versions
 
-__all__ = ["NameTakenError", "Rivals"]
-
 _TOGETHER = 10_000
 """Milliseconds within which two applications may have started without seeing each other."""
 

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret.schedules.facts import Facts
 
-__all__ = ["Role"]
-
 
 class Role:
     """A role, as one process sees it."""

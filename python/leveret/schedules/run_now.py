@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._tasks.schedule import Definition
 
-__all__ = ["answer", "ask", "send_now"]
-
 _HOUR = 3_600_000
 _PATIENCE = 10.0
 """Seconds to wait for an answer: long enough for another worker to take over."""

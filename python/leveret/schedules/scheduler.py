@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from leveret.schedules.facts import Change, Fact
     from leveret.schedules.state import Burst
 
-__all__ = ["Scheduler"]
-
 _SECOND = 1000
 _MINUTE = 60_000
 _HOUR = 3_600_000

@@ -46,37 +46,6 @@ if TYPE_CHECKING:
     _Chosen: TypeAlias = tuple[Definition, Group]
     """An active schedule, and where it comes from."""
 
-__all__ = [
-    "ADDED",
-    "ALIVE",
-    "ANSWERED_IN",
-    "ASKS",
-    "BURSTS",
-    "CALL",
-    "FORGOTTEN",
-    "GROUPS",
-    "KNOWN",
-    "PAUSES",
-    "ROLES",
-    "RUNS",
-    "SEED",
-    "SILENT",
-    "STATES",
-    "TICKS",
-    "TROUBLES",
-    "WITNESS",
-    "Ask",
-    "Burst",
-    "Bursts",
-    "Known",
-    "Pause",
-    "State",
-    "States",
-    "Witness",
-    "roll_call",
-    "version_of",
-]
-
 FORGOTTEN = 600_000
 """Milliseconds after which a schedule in code is removed if no worker declares it any more."""
 _MAY_RETURN = 30 * 86_400_000

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from types import TracebackType
 
-__all__ = ["REFUSED", "KeepingSchedules", "say_so"]
-
 _FINISHED = (0, 2)
 """Exit codes after which the process is not started again: it was asked to end, or an app has a mistake."""
 _NOTHING = 3

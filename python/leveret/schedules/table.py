@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from leveret._tasks.schedule import Definition
     from leveret.schedules.facts import Change, Facts
 
-__all__ = ["Table"]
-
 _EVERY = 3.0
 _LIMIT = 30.0
 """Seconds without rows after which the function gets a new thread. They double each time."""

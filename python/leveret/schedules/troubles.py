@@ -9,8 +9,6 @@ from leveret.schedules.state import TROUBLES
 if TYPE_CHECKING:
     from leveret._core import Client
 
-__all__ = ["troubles"]
-
 
 def troubles(client: Client) -> list[str]:
     """Return a text for each application whose table has an invalid row or cannot be read."""

@@ -9,8 +9,6 @@ from leveret._tasks.cron import Cron
 if TYPE_CHECKING:
     from leveret._tasks.cron import When
 
-__all__ = ["NEVER", "Unknown", "known_or_not"]
-
 NEVER = 253_402_300_799_000
 """The end of the year 9999, in milliseconds since 1970."""
 

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
     from leveret.schedules.facts import Fact
 
-__all__ = ["Head", "Versions"]
-
 _NOTED_EVERY = 30_000
 
 
