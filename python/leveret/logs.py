@@ -16,14 +16,11 @@ from __future__ import annotations
 import logging
 import sys
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any, TextIO
 
 from leveret._base.controls import escaped, plain
 from leveret._base.former_names import add_former_names
 from leveret._tasks.current_job import current
-
-if TYPE_CHECKING:
-    from typing import TextIO
 
 __all__ = ["FORMATS", "LEVELS", "JobFilter", "JsonFormatter", "LineFormatter", "configure"]
 

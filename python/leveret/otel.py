@@ -9,7 +9,7 @@ Children are sent in a span `start children`. That of `call` continues the trace
 from __future__ import annotations
 
 import json
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any
 
@@ -19,7 +19,7 @@ from opentelemetry.trace import SpanContext, SpanKind, StatusCode, TraceState
 from leveret import _core
 from leveret._base.errors import RetryAfter
 from leveret._handlers.observers import flushes, watching
-from leveret._tasks.current_job import current_job
+from leveret._tasks.current_job import CurrentJob, current_job
 from leveret._tasks.middleware import Middleware
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.sender import Sender
@@ -29,12 +29,10 @@ from leveret._workflows.children.groups import tracers
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
-    from contextlib import AbstractContextManager
 
     from opentelemetry.context import Context
     from opentelemetry.trace import Span, Tracer, TracerProvider
 
-    from leveret._tasks.current_job import CurrentJob
 
 __all__ = ["Instrumentor", "instrument", "uninstrument"]
 

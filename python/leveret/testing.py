@@ -32,10 +32,11 @@ from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 import msgspec
 
+from leveret import _core
 from leveret._base.blocking import without_loop_warning
 from leveret._base.clock import told_by
 from leveret._base.durations import milliseconds, moment
@@ -43,8 +44,9 @@ from leveret._handlers.ended_hooks import ENDED_TASK
 from leveret._handlers.handler import Handlers
 from leveret._structs import WorkerOptions
 from leveret._tasks.publishing import connection_of
+from leveret._tasks.registry import AnyApp, ordered_queues
 from leveret._testing.runs import Runs
-from leveret._testing.sent import Sent
+from leveret._testing.sent import Message, Sent
 from leveret._testing.transactions import knowing_transactions
 from leveret._types.arguments import JobLine, arguments
 from leveret._types.reference_codec import decode_line, split_lines
@@ -54,12 +56,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
     from os import PathLike
     from types import TracebackType
-    from typing import Self
 
-    from leveret import _core
-    from leveret._tasks.registry import AnyApp
     from leveret._tasks.task import Sender
-    from leveret._testing.sent import Message
     from leveret.schedules.leader import TestKeeper
 
 __all__ = ["Engine", "SentJob"]
@@ -168,8 +166,6 @@ class Engine:
         Raises:
             ValueError: If there is no task to run, or another engine of this process is running.
         """
-        from leveret import _core
-        from leveret._tasks.registry import ordered_queues
         from leveret.schedules.leader import TestKeeper
 
         if _started:

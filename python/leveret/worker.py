@@ -6,16 +6,17 @@ import math
 import threading
 import warnings
 from collections import Counter
-from typing import TYPE_CHECKING, NamedTuple, cast
+from typing import TYPE_CHECKING, NamedTuple, Self, cast
 
 from leveret._base.blocking import in_cell
 from leveret._base.clock import monotonic
+from leveret._base.config import lookup
 from leveret._base.durations import seconds
 from leveret._base.former_names import with_former_names
 from leveret._jobs.connection import RunningWorker, notice_fork, running_workers
 from leveret._structs import WorkerOptions
 from leveret._tasks.publishing import connection_of
-from leveret._tasks.registry import is_from_cell, ordered_queues
+from leveret._tasks.registry import AnyApp, is_from_cell, ordered_queues
 from leveret.errors import ResultTimeout
 
 if TYPE_CHECKING:
@@ -23,12 +24,10 @@ if TYPE_CHECKING:
     from datetime import timedelta
     from os import PathLike
     from types import TracebackType
-    from typing import Self
 
     from leveret import _core
     from leveret._admin.retention import DeletingOldDead
     from leveret._handlers.handler import Handlers
-    from leveret._tasks.registry import AnyApp
     from leveret.schedules.leader import Thread
 
 __all__ = ["Worker", "WorkerCounts"]
@@ -305,8 +304,6 @@ class Worker:
 
     def _look_for_schedules(self) -> None:
         """Start a thread for the schedules, if there are any."""
-        from leveret._base.config import lookup
-
         with self._lock:
             if self._schedules is None and self._handlers is not None and lookup("schedules").value:
                 from leveret.schedules.leader import keep

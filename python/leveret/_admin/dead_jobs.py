@@ -10,11 +10,11 @@ from functools import partial
 from itertools import chain, islice
 from typing import TYPE_CHECKING, NamedTuple
 
-from leveret._admin.jobs import NEWEST, page_for_all, records
+from leveret._admin.jobs import NEWEST, DeadJob, page_for_all, records
 from leveret._admin.names import main_queue, without_suspects
-from leveret._admin.queues import family, has_some, known_queues, queues_to_search
+from leveret._admin.queues import QueueStats, family, has_some, known_queues, queues_to_search
 from leveret._admin.read_ahead import ahead
-from leveret._admin.search import Filter, dead_records
+from leveret._admin.search import Filter, Search, dead_records
 from leveret._admin.steps import awaited, dead_children
 from leveret._admin.versions import of_version
 from leveret._base.errors import NotFound
@@ -23,9 +23,6 @@ from leveret._base.long_action import LongAction
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from leveret._admin.jobs import DeadJob
-    from leveret._admin.queues import QueueStats
-    from leveret._admin.search import Search
     from leveret._core import Client
     from leveret._jobs.steps_format import Step
 

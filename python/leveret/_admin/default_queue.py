@@ -9,18 +9,16 @@ from typing import TYPE_CHECKING, Any
 
 from leveret._admin.brokers import is_in_process
 from leveret._admin.names import is_notice
-from leveret._admin.workers import workers
+from leveret._admin.workers import WorkerReport, workers
 from leveret._base.errors import Error
 from leveret._tasks.publishing import connection_of
-from leveret._tasks.registry import registry_of, sender_of
+from leveret._tasks.registry import AnyApp, registry_of, sender_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from leveret._admin.workers import WorkerReport
     from leveret._core import Client
     from leveret._jobs.job import Job
-    from leveret._tasks.registry import AnyApp
 
 DEFAULT_QUEUE = "native"
 

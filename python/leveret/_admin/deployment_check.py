@@ -25,7 +25,7 @@ from leveret._base.durations import milliseconds
 from leveret._base.errors import Unsupported
 from leveret._base.job_ids import shown_id
 from leveret._jobs.states import FINISHED
-from leveret._tasks.registry import ordered_queues
+from leveret._tasks.registry import AnyApp, ordered_queues
 from leveret._tasks.schedule import application_of
 from leveret._tasks.spec import spec_of
 from leveret._types.arguments import JobLine, parameters_of
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from leveret._core import Client
-    from leveret._tasks.registry import AnyApp
 
 _PAGE = 1000
 """Messages of one question to the broker, and jobs of one."""

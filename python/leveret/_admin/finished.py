@@ -7,7 +7,7 @@ import re
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from leveret._admin.calls import part_of
-from leveret._admin.jobs import job_of, sent
+from leveret._admin.jobs import Job, job_of, sent
 from leveret._admin.names import main_queue
 from leveret._jobs.last_start import last_start
 
@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from collections.abc import Container, Iterator
 
     from leveret._admin.job_filter import Filter
-    from leveret._admin.jobs import Job
     from leveret._core import Client, JobView
 
 _AT_ONCE = 100

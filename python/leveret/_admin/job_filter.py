@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from leveret._admin.calls import contains, is_meant, is_named, may_contain
 from leveret._admin.causes import cause_of
-from leveret._admin.jobs import STATES, DeadJob, sent
+from leveret._admin.jobs import STATES, DeadJob, Job, Message, sent
 from leveret._admin.wording import counted, first_of
 from leveret._base.job_ids import shown_id
 from leveret._jobs.states import FINAL
@@ -17,7 +17,6 @@ from leveret._jobs.states import FINAL
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from leveret._admin.jobs import Job, Message
 
 _FRAME = re.compile(r'^(  File ".*)(?:\n    .*)+', re.MULTILINE)
 """A frame of a Python traceback, and the source lines below it."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 import msgspec
 
 from leveret._admin.dead_jobs import dead_with_id
-from leveret._admin.jobs import Attempt, Outcome, sent
+from leveret._admin.jobs import Attempt, Job, Outcome, sent
 from leveret._admin.lookup import look_up
 from leveret._admin.names import main_queue
 from leveret._admin.search import all_jobs, filter_of_arguments
@@ -18,15 +18,13 @@ from leveret._base.job_ids import shown_id
 from leveret._jobs.states import JobState  # noqa: TC001 - pydantic reads the annotations
 from leveret._options.options import checked
 from leveret._tasks.spec import spec_of
-from leveret._types.arguments import JobLine, arguments, parameters_of
+from leveret._types.arguments import JobLine, Parameter, arguments, parameters_of
 from leveret._types.objects import MOST_CLASSES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from leveret._admin.jobs import Job
     from leveret._core import Client
-    from leveret._types.arguments import Parameter
 
 
 class FailedAttempt(NamedTuple):

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 import msgspec
 
 from leveret._admin.jobs import NEVER, DeadJob, Job, Message, Outcome, for_people, job_of, sent
-from leveret._admin.queues import family, has_some, known_queues, maybe
+from leveret._admin.queues import QueueStats, family, has_some, known_queues, maybe
 from leveret._admin.read_ahead import ahead
 from leveret._admin.steps import parent_of, steps_gate
 from leveret._base.errors import NotFound
@@ -25,7 +25,6 @@ from leveret._workflows.children.descendants import generations
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from leveret._admin.queues import QueueStats
     from leveret._core import Client, JobView
 
 CUT_SHORT = "only 10,000 messages are searched beyond the index of ids, so run leveret setup or try jobs list --task"

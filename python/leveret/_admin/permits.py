@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING
 
 from leveret._admin.jobs import DeadJob
-from leveret._admin.limits import LIMIT, key_at, keys
+from leveret._admin.limits import LIMIT, LimitInfo, Permit, key_at, keys
 from leveret._admin.names import main_queue, suspects_queue
 from leveret._admin.pauses import paused_queues
 from leveret._admin.queues import maybe
@@ -16,7 +16,6 @@ from leveret._base.job_ids import shown_id
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from leveret._admin.limits import LimitInfo, Permit
     from leveret._core import Client
 
 _ALL = 1_000_000_000

@@ -5,12 +5,11 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING, Any, cast
 
-from leveret._admin.queues import has_some
+from leveret._admin.queues import QueueStats, has_some
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from leveret._admin.queues import QueueStats
     from leveret._core import Client
 
 _AT_ONCE = 16

@@ -10,11 +10,10 @@ import msgspec
 from leveret import _core
 from leveret._base.clock import now
 from leveret._base.job_ids import split_id
-from leveret._tasks.publishing import connection_of
+from leveret._tasks.publishing import Connected, connection_of
 
 if TYPE_CHECKING:
     from leveret._tasks.current_job import CurrentJob
-    from leveret._tasks.publishing import Connected
 
 _log = logging.getLogger("leveret.worker")
 

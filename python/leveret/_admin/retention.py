@@ -15,7 +15,7 @@ from leveret._admin.queues import stats_of
 from leveret._admin.workers import reports
 from leveret._base import clock
 from leveret._tasks.publishing import connection_of
-from leveret._tasks.registry import registry_of
+from leveret._tasks.registry import AnyApp, registry_of
 from leveret._tasks.spec import spec_of
 from leveret.errors import Closed, Error, NotFound
 
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from leveret._core import Client
-    from leveret._tasks.registry import AnyApp
 
 _SHORTEST = 1000
 _LONGEST = 3_600_000

@@ -14,12 +14,12 @@ from itertools import dropwhile, islice, takewhile
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from leveret._admin.calls import contains, part_of
-from leveret._admin.finished import jobs_of, record_pages
+from leveret._admin.finished import Record, jobs_of, record_pages
 from leveret._admin.job_filter import Filter, filter_of_arguments
-from leveret._admin.jobs import NEWEST, STATES, job_of, messages, page_for_all, records
+from leveret._admin.jobs import NEWEST, STATES, Job, Message, job_of, messages, page_for_all, records
 from leveret._admin.lookup import has_place
 from leveret._admin.names import main_queue
-from leveret._admin.queues import has_some, known_queues
+from leveret._admin.queues import QueueStats, has_some, known_queues
 from leveret._admin.read_ahead import ahead
 from leveret._admin.versions import of_version
 from leveret._admin.wording import joined
@@ -29,9 +29,6 @@ from leveret._jobs.states import FINAL
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from leveret._admin.finished import Record
-    from leveret._admin.jobs import Job, Message
-    from leveret._admin.queues import QueueStats
     from leveret._core import Client
 
 __all__ = [

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from leveret._admin.jobs import Message, messages
+from leveret._admin.jobs import Job, Message, messages
 from leveret._admin.lookup import has_place
 from leveret._admin.names import is_notice, main_queue
 from leveret._admin.queues import has_some, known_queues
@@ -24,7 +24,6 @@ from leveret._jobs.states import UNFINISHED
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from leveret._admin.jobs import Job
     from leveret._admin.search import Filter
     from leveret._base.long_action import LongAction
     from leveret._core import Client

@@ -7,17 +7,15 @@ from __future__ import annotations
 
 import asyncio
 import os
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from contextvars import Context, ContextVar, Token, copy_context
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from leveret._base.blocking import new_lock, start_thread
 from leveret._base.worker_loops import worker_loops
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
-    from contextlib import AbstractAsyncContextManager
-    from typing import TypeAlias
 
 GetLoop: TypeAlias = "Callable[[], asyncio.AbstractEventLoop]"
 """Returns an event loop, and starts it first if necessary."""

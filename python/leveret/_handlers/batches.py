@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from typing import TYPE_CHECKING, Any, TypeGuard
 
@@ -14,8 +14,6 @@ from leveret._types.annotations import hints_of
 from leveret._types.batches import batching_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from leveret._types.arguments import Parameter
 
 

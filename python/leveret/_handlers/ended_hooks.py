@@ -31,10 +31,10 @@ from leveret._jobs.result_chunks import ChunkReader, Row
 from leveret._options.settings import Policy, Settings
 from leveret._tasks.current_job import current_job
 from leveret._tasks.middleware import EndedJob, that_define
-from leveret._tasks.publishing import connection_of
+from leveret._tasks.publishing import SendingConnection, connection_of
 from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Task
-from leveret._types.arguments import JobLine, arguments
+from leveret._types.arguments import JobLine, Parameter, arguments
 from leveret._workflows.children.descendants import unfinished_groups
 from leveret.errors import JobFailed, ResultMismatch
 
@@ -42,9 +42,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from leveret._base.awaiting import GetLoop
-    from leveret._tasks.publishing import SendingConnection
     from leveret._tasks.registry import AnyApp
-    from leveret._types.arguments import Parameter
 
 
 ENDED_TASK = "leveret.ended"

@@ -18,10 +18,11 @@ from contextlib import ExitStack, suppress
 from contextvars import Context, copy_context
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Self
 
 import msgspec
 
+from leveret import _core
 from leveret._base.django_care import cared_for
 from leveret._base.durations import milliseconds
 from leveret._base.errors import Reject, RetryAfter, Unsupported
@@ -36,7 +37,7 @@ from leveret._options.settings import Policy
 from leveret._tasks.current_job import CurrentJob, current
 from leveret._tasks.middleware import ended_queue
 from leveret._tasks.publishing import connection_of
-from leveret._tasks.registry import registry_of
+from leveret._tasks.registry import AnyApp, registry_of
 from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Task
 from leveret._types.annotations import hints_of, signature_of
@@ -46,16 +47,13 @@ from leveret._types.decoding import mismatch
 from leveret._types.describing import describer_of
 from leveret._types.encoding import to_builtins
 from leveret._types.names import type_words
-from leveret._workflows.waiting import is_final, is_wait, leaves
+from leveret._workflows.waiting import Wait, is_final, is_wait, leaves
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
-    from typing import Self
 
-    from leveret._tasks.registry import AnyApp
     from leveret._workflows.run import Mistake
     from leveret._workflows.steps import Steps
-    from leveret._workflows.waiting import Wait
 
 # leveret_outcome of leveret/abi.h.
 FAILED = 1
@@ -285,8 +283,6 @@ class Handler:
                     f'cannot retry "{self.name}" with other options, since a job keeps its queue, headers and limits: '
                     f"pass {self.name}.args(...), or send a new job by {self.name}.options(...).send(...) and return"
                 )
-            from leveret import _core
-
             writer = _core.LineWriter(spec_of(given.sender).compiled().native)
             line = msgspec.json.decode(writer.line(given.positional, given.keywords), type=_Arguments)
             arguments = _NextArguments(*(bytes(each).decode() for each in (line.args, line.kwargs, line.value_types)))
@@ -450,8 +446,6 @@ class Handlers:
 
     def __enter__(self) -> Self:
         """Enter the lifespans and compile the tasks. Each job starts with the context variables that lifespans set."""
-        from leveret import _core
-
         # Coroutines and steps run in Python's own threads, whose stacks are small in Alpine's images.
         if chosen := threading.stack_size(_core.enlarge_stacks()):
             threading.stack_size(chosen)

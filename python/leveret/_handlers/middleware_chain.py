@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, ExitStack
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from leveret._base.errors import Reject, RetryAfter, make_ordinary
-from leveret._tasks.current_job import current_job
+from leveret._tasks.current_job import CurrentJob, current_job
 from leveret._tasks.middleware import Middleware, that_define
 from leveret._workflows.waiting import is_wait
 
@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from leveret._base.awaiting import GetLoop
-    from leveret._tasks.current_job import CurrentJob
 
 
 class _AsExceptions:

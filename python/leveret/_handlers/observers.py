@@ -14,13 +14,12 @@ from typing import TYPE_CHECKING, Any, cast
 
 from leveret._base.errors import Reject, RetryAfter
 from leveret._base.job_ids import shown_id
-from leveret._options.settings import NO_POLICY
+from leveret._options.settings import NO_POLICY, Policy
 from leveret._tasks.current_job import CurrentJob
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from leveret._options.settings import Policy
     from leveret._tasks.middleware import Middleware
 
 # leveret_outcome of leveret/abi.h.

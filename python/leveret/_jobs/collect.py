@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 from leveret._base.clock import monotonic
 from leveret._base.errors import ResultMismatch, ResultTimeout
-from leveret._jobs.job import Ended, place_of
-from leveret._jobs.receiver import LOOK_AGAIN, Arrivals, fetch
+from leveret._jobs.job import Ended, Job, place_of
+from leveret._jobs.receiver import LOOK_AGAIN, Arrivals, Kept, fetch
 from leveret._jobs.result_chunks import REPLAYED
 from leveret._jobs.watch import Watch
 
@@ -19,9 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Iterator
 
     from leveret._core import Client
-    from leveret._jobs.job import Job
     from leveret._jobs.outcomes import Outcomes
-    from leveret._jobs.receiver import Kept
 
     Place = tuple[Outcomes, int]
     """A send, and the position of one of its messages, counted from 0."""

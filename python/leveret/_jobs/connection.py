@@ -8,7 +8,7 @@ import os
 import threading
 import weakref
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, Protocol, Self, TypeVar
 
 from leveret._base import config
 from leveret._base.durations import seconds
@@ -17,7 +17,6 @@ from leveret._base.errors import Closed
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
     from datetime import timedelta
-    from typing import Self
 
     from leveret._core import Client
     from leveret._jobs.receiver import Kept, Pump

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator, Sequence
+from contextlib import aclosing
 from itertools import accumulate
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, cast, overload
@@ -17,7 +18,6 @@ from leveret._base.job_ids import Ids, in_url, shown_id
 from leveret._jobs.states import JobState
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator
     from datetime import timedelta
 
     from leveret._core import Client
@@ -208,8 +208,6 @@ class Job(Generic[C]):
 
     async def watch_async(self, *, repeat: float | timedelta | None = None) -> AsyncGenerator[JobUpdate]:
         """Do what `watch` does, without blocking the event loop."""
-        from contextlib import aclosing
-
         from leveret._jobs.following import follow_async
 
         async with aclosing(follow_async(self._place, _repeat(repeat))) as changes:

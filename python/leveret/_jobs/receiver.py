@@ -7,19 +7,17 @@ import os
 import threading
 from collections import deque
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
 
 from leveret._base.blocking import wait
 from leveret._base.clock import monotonic
-from leveret._jobs.result_chunks import ChunkReader
+from leveret._jobs.result_chunks import ChunkReader, Row
 
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Iterable
-    from typing import TypeAlias
 
     from leveret._core import Client
-    from leveret._jobs.result_chunks import Row
 
     Waiter: TypeAlias = "asyncio.Future[Row[Any]] | Arrivals"
     _Awaited: TypeAlias = "dict[tuple[Kept, int], tuple[Client | None, _Outcomes]]"

@@ -5,13 +5,12 @@ from __future__ import annotations
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from leveret._base.drivers import UnusableError, driver_class, sqlstate_of
+from leveret._base.drivers import State, UnusableError, driver_class, sqlstate_of
 from leveret._base.errors import PublishRefused, Unsupported
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from leveret._base.drivers import State
     from leveret._core import Client
     from leveret._jobs.answers import Answer
 

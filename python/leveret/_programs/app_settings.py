@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 import os
 import signal
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Self
 
 from leveret._base.config import KEYS
 from leveret._programs.loading import load_app
@@ -19,7 +19,6 @@ from leveret._tasks.publishing import SendingConnection, connection_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
-    from typing import Self
 
     from leveret.app import App
 

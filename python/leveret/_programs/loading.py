@@ -9,11 +9,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from leveret._base.config import project_file
+from leveret._tasks.spec import Spec
+from leveret.app import App
 
 if TYPE_CHECKING:
     from types import ModuleType
 
-    from leveret.app import App
 
 _LAST_LINES = 12
 """How many lines of a traceback are shown."""
@@ -46,9 +47,6 @@ def load_app(target: str) -> App:
     Raises:
         ValueError: If it can't be imported, or is not an app. The text has the end of the traceback and the path tried.
     """
-    from leveret._tasks.spec import Spec
-    from leveret.app import App
-
     Spec.imports_as_workers_do = True
     module, name = _parts(target)
     here = _look_here()
@@ -74,8 +72,6 @@ def load_app(target: str) -> App:
 
 def _name_of_app(target: str, module: ModuleType) -> str:
     """Return the name of a module's app. Raises ValueError if it has none, or several."""
-    from leveret.app import App
-
     apps = {
         name: value for name, value in vars(module).items() if issubclass(type(value), App)
     }  # not isinstance: it evaluates lazy objects

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from leveret._programs.app_settings import load_apps
 from leveret._tasks.publishing import connection_of
+from leveret.errors import Error
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -86,7 +87,6 @@ def _keep(arguments: argparse.Namespace, stopping: threading.Event, *, alone: bo
 
 def _connect(apps: list[App], stopping: threading.Event, *, alone: bool) -> Keeper | None:
     """Return the keeper, once the broker answers; None if there are no schedules or the worker exits."""
-    from leveret.errors import Error
     from leveret.schedules.leader import Keeper
 
     trouble = ""

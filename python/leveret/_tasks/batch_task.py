@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import pairwise
-from types import FunctionType
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, overload
+from types import CodeType, FunctionType
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, Unpack, overload
 
 from leveret._base.durations import milliseconds
-from leveret._tasks.declare import share
+from leveret._tasks.declare import TaskSettings, share
 from leveret._tasks.registry import registry_of
 from leveret._tasks.task import Task
 from leveret._types.batches import Batching, with_batching
@@ -16,10 +16,7 @@ from leveret._types.batches import Batching, with_batching
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
     from datetime import timedelta
-    from types import CodeType
-    from typing import Unpack
 
-    from leveret._tasks.declare import TaskSettings
 
 T = TypeVar("T")
 R = TypeVar("R")

@@ -10,15 +10,15 @@ from __future__ import annotations
 
 import re
 from calendar import monthrange
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta, tzinfo
 from functools import lru_cache
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
+from leveret._base.config import nearest
 from leveret._base.durations import milliseconds
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from datetime import tzinfo
 
 _MINUTE = 60_000
 _DAY = 86_400_000
@@ -341,7 +341,6 @@ def _zone(name: str) -> tzinfo:
     try:
         return ZoneInfo(name)
     except (LookupError, ValueError, OSError):
-        from leveret._base.config import nearest
         from leveret._tasks.cron_hints import zone_remedy
 
         instead = zone_remedy(name)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar, Unpack, cast, overload
 from weakref import WeakKeyDictionary
 
 from leveret._base.durations import milliseconds
@@ -13,21 +13,18 @@ from leveret._options.keys import declared_key
 from leveret._options.options import CommonSettings, DefaultSettings, SendOptions, check_names, checked
 from leveret._options.settings import OF_POLICY, Policy, Settings
 from leveret._tasks.middleware import Middleware, checked_middleware, importable, that_define
-from leveret._tasks.sender import Sender
-from leveret._tasks.spec import spec_of
+from leveret._tasks.sender import P, Sender
+from leveret._tasks.spec import Spec, spec_of
 from leveret._tasks.task import NativeTask, Task
 from leveret._types.batches import batching_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from contextlib import AbstractContextManager
-    from typing import Unpack
 
     from leveret._tasks.cron import When
     from leveret._tasks.current_job import CurrentJob
     from leveret._tasks.publishing import Connected
-    from leveret._tasks.sender import P
-    from leveret._tasks.spec import Spec
 
 C = TypeVar("C")
 

@@ -10,17 +10,15 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 import msgspec
 
 from leveret._base.tick_ids import ZONE
-from leveret._tasks.cron import Cron, Every
+from leveret._tasks.cron import Cron, Every, When
 from leveret._tasks.middleware import outermost_package, that_define
-from leveret._tasks.registry import registry_of
+from leveret._tasks.registry import AnyApp, registry_of
 from leveret._tasks.spec import spec_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from leveret._core import Envelope
-    from leveret._tasks.cron import When
-    from leveret._tasks.registry import AnyApp
     from leveret._tasks.task import Args
 
 ANYBODYS = ""

@@ -5,11 +5,11 @@ from __future__ import annotations
 from array import array
 from contextlib import contextmanager
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 from leveret import _core
 from leveret._base.django_care import is_set_up
-from leveret._base.drivers import UnusableError, callers_connection, driver_class, sqlstate_of
+from leveret._base.drivers import Driver, State, UnusableError, callers_connection, driver_class, sqlstate_of
 from leveret._base.errors import PublishRefused, Unsupported
 from leveret._jobs.job import Job, Jobs
 from leveret._jobs.outcomes import Outcomes
@@ -19,9 +19,7 @@ from leveret.errors import SendManyError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
-    from typing import TypeAlias
 
-    from leveret._base.drivers import Driver, State
     from leveret._options.settings import OneSend
     from leveret._tasks.spec import Spec
 

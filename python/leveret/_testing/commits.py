@@ -7,12 +7,10 @@ import uuid
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from leveret._base.drivers import CallersConnection, UnusableError
+from leveret._base.drivers import CallersConnection, Driver, UnusableError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-    from leveret._base.drivers import Driver
 
 
 def on_commit(driver: Driver, then: Callable[[], None], *, runs_jobs: bool) -> Any:

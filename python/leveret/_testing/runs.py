@@ -12,7 +12,7 @@ import warnings
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -20,23 +20,19 @@ import msgspec
 
 from leveret._base.job_ids import shown_id, split_id
 from leveret._handlers.ended_hooks import ENDED_TASK
-from leveret._handlers.handler import REJECTED, RETRY_AFTER, Verdict
+from leveret._handlers.handler import REJECTED, RETRY_AFTER, Handler, Verdict
 from leveret._jobs.steps_format import sent_children
 from leveret._tasks.current_job import current, current_job
 from leveret._tasks.publishing import connection_of
-from leveret._testing.sent import level_of_caller
+from leveret._testing.sent import Sent, level_of_caller
 from leveret._types.reference_codec import split_lines
-from leveret._workflows.waiting import leaves
+from leveret._workflows.waiting import Wait, leaves
 from leveret.errors import JobDead, Reject, RetryAfter, Waiting
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Generator, Sequence
-    from contextvars import Context
 
     from leveret._core import Client, PendingJob, TestWorker
-    from leveret._handlers.handler import Handler
-    from leveret._testing.sent import Sent
-    from leveret._workflows.waiting import Wait
 
 T = TypeVar("T")
 

@@ -14,12 +14,11 @@ import msgspec
 
 from leveret._types.encoding import to_builtins
 from leveret._types.objects import MOST_CLASSES, class_of, fields, is_model, is_object, is_typed_dict, parts_of
-from leveret._types.shapes import shape_of
+from leveret._types.shapes import Shape, shape_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from leveret._types.shapes import Shape
 
 _log = logging.getLogger("leveret.worker")
 

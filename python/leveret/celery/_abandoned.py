@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import leveret
 from leveret._admin.steps import steps_gate
@@ -14,11 +14,8 @@ from leveret.celery import _flows, _walking, states
 from leveret.celery._failures import End, end_of, marker
 from leveret.celery._packing import large_groups
 from leveret.celery._state import process, stored_id
-from leveret.celery._trees import errbacks_of, tasks
+from leveret.celery._trees import Node, errbacks_of, tasks
 from leveret.celery._values import decoded
-
-if TYPE_CHECKING:
-    from leveret.celery._trees import Node
 
 
 class Abandoned(leveret.Middleware):

@@ -23,13 +23,12 @@ from leveret.celery._broker import KEEP_DEAD, lifespan_around
 from leveret.celery._forgotten import forgotten_tasks, other_integrations
 from leveret.celery._refusals import refusal
 from leveret.celery._state import process
-from leveret.django._site import extensions, site_app
+from leveret.django._site import SiteApp, extensions, site_app
 from leveret.errors import Unsupported
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from leveret.django._site import SiteApp
 
 _owners: list[Any] = []
 """The Celery app whose tasks the site's app has. Later ones of the process get an app of their own."""

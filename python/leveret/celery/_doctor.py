@@ -6,7 +6,7 @@ import ast
 import os
 import sys
 from contextlib import contextmanager
-from importlib.machinery import PathFinder, SourceFileLoader
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -25,7 +25,6 @@ from leveret.errors import Error, Unsupported
 
 if TYPE_CHECKING:
     from collections.abc import Generator
-    from importlib.machinery import ModuleSpec
     from types import CodeType
 
 _WITH_SENTENCES = (CeleryError, Error, ImportError, ValueError)

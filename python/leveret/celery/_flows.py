@@ -15,13 +15,12 @@ from leveret.celery._packing import is_packed, packed, queues, split, unpacked
 from leveret.celery._refusals import refusal
 from leveret.celery._routes import has_functions
 from leveret.celery._state import process, running
-from leveret.celery._trees import firsts, named, result_of, tasks
+from leveret.celery._trees import Node, firsts, named, result_of, tasks
 from leveret.celery.result import GroupResult
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from leveret.celery._trees import Node
 
 WALK = "leveret.celery.walk"
 WALK_PACKED = "leveret.celery.walk_packed"

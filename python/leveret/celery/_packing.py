@@ -16,13 +16,12 @@ from typing import TYPE_CHECKING, Any
 
 from leveret.celery._routes import routed
 from leveret.celery._state import uuid
-from leveret.celery._trees import tasks
+from leveret.celery._trees import Node, tasks
 from leveret.celery._values import arrived, decoded, encoded, for_each, sendable
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from leveret.celery._trees import Node
 
 _NAMES_A_CLASS = re.compile(r'\["(class|enum)",')
 _BRANCHES = ("chain", "group", "links", "errbacks")

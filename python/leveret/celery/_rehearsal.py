@@ -16,7 +16,7 @@ from leveret.celery import _flows, _sending
 from leveret.celery._broker import Broker, refusal_of_steps
 from leveret.celery._packing import packed, split
 from leveret.celery._running import overrides
-from leveret.celery._trees import firsts, named, parts, tasks, tree
+from leveret.celery._trees import Node, firsts, named, parts, tasks, tree
 from leveret.celery._values import encoded, for_each, sendable
 from leveret.celery.result import ResultBase
 
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from collections.abc import Generator
 
     import leveret
-    from leveret.celery._trees import Node
 
 
 @contextmanager

@@ -6,15 +6,12 @@
 from __future__ import annotations
 
 import sys
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from functools import cache, partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from leveret.celery._failures import NOTE
-
-if TYPE_CHECKING:
-    from contextlib import AbstractContextManager
 
 _NOTHING = nullcontext()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
@@ -16,9 +16,6 @@ from leveret.celery._noting import doctor_goes_on
 from leveret.celery._refusals import REMEDIES, refusal
 from leveret.celery.exceptions import ImproperlyConfigured
 from leveret.errors import Unsupported
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
 
 _DAY = timedelta(days=1)
 _FOREVER = KEYS["keep_finished"].high

@@ -23,14 +23,13 @@ from leveret.celery._failures import End, end_of, end_of_value, marker, revoked
 from leveret.celery._packing import large_groups, unpacked
 from leveret.celery._running import Context
 from leveret.celery._state import process, setting, stored_id
-from leveret.celery._trees import errbacks_of, firsts, named, parts, tasks
+from leveret.celery._trees import Node, errbacks_of, firsts, named, parts, tasks
 from leveret.celery._values import decoded, encoded, sendable
 from leveret.celery.exceptions import ChordError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from leveret.celery._trees import Node
 
 _FOREVER = timedelta(days=3650)
 _LONGEST_PAUSE = 60

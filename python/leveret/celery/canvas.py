@@ -5,8 +5,9 @@
 from __future__ import annotations
 
 import math
+from copy import deepcopy
 from itertools import islice
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from leveret.celery import _flows, _trees
 from leveret.celery._refusals import Refusing, missing_in
@@ -15,7 +16,6 @@ from leveret.celery._state import current_app, joins_denied, setting, uuid
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
-    from typing import Self
 
 __all__ = [
     "Signature",
@@ -120,8 +120,6 @@ class Signature(dict[str, Any], Refusing):
     partial = clone
 
     def __deepcopy__(self, memo: Any) -> Self:
-        from copy import deepcopy
-
         made = self.clone()
         made.args, made.kwargs = deepcopy((made.args, made.kwargs), memo)
         return made

@@ -3,20 +3,16 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
 
 import click
 
 from leveret._admin import erasing, waiting_jobs
-from leveret._admin.search import unseen
+from leveret._admin.search import Filter, unseen
 from leveret._admin.stacks import find_stack
 from leveret._admin.wording import counted
 from leveret._jobs.states import FINISHED, UNFINISHED
 from leveret.cli import _common, _search
 from leveret.cli._progress import interruption, long_action
-
-if TYPE_CHECKING:
-    from leveret._admin.search import Filter
 
 
 @click.command("stack", epilog="Example: leveret jobs stack 01936c7a-0000-7000-8000-000000000000/1")

@@ -23,7 +23,7 @@ import click
 
 from leveret._admin.brokers import file_of
 from leveret._admin.purge import reset
-from leveret._admin.queues import stats_of
+from leveret._admin.queues import QueueStats, stats_of
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _common
 from leveret.cli.demo import demo_plugin
@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator, Sequence
     from pathlib import Path
 
-    from leveret._admin.queues import QueueStats
     from leveret._core import Client
     from leveret.app import App
 

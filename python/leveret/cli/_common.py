@@ -7,7 +7,7 @@ import sys
 from contextlib import contextmanager, redirect_stdout
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 import click
 
@@ -16,11 +16,13 @@ from leveret._base import config
 from leveret._base.controls import escaped
 from leveret._base.controls import plain as plain  # noqa: PLC0414 - commands use it from here
 from leveret._base.durations import seconds_of
+from leveret._base.job_ids import with_slash
+from leveret._tasks.publishing import connection_of
+from leveret.errors import Error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator, Sequence
     from datetime import datetime
-    from typing import Self
 
     from leveret._admin.queues import Queue
     from leveret._core import Client
@@ -45,8 +47,6 @@ def _given_or_of_app(context: click.Context, _parameter: click.Parameter, url: s
     if url or context.resilient_parsing:
         return url
     from leveret._programs.loading import default_app, load_app
-    from leveret._tasks.publishing import connection_of
-    from leveret.errors import Error
 
     target = context.params.get("target") or config.lookup("app").value or default_app()
     default = file_of(config.url()) if target else None
@@ -278,8 +278,6 @@ def pause_text(queue: Queue) -> str:
 
 def job_ids(_context: click.Context, _parameter: click.Parameter, value: Any) -> Any:
     """Return ids of jobs as Leveret writes them: those out of URLs have no slash."""
-    from leveret._base.job_ids import with_slash
-
     return with_slash(value) if isinstance(value, str) else tuple(map(with_slash, value))
 
 

@@ -5,13 +5,10 @@ from __future__ import annotations
 import re
 import shlex
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from leveret._admin.postgresql import PARTS, literal
+from leveret._admin.postgresql import PARTS, Database, literal
 from leveret._base.errors import Error
-
-if TYPE_CHECKING:
-    from leveret._admin.postgresql import Database
 
 _SCHEMA = """
 SELECT current_user AS role, quote_ident(current_user) AS quoted_role, quote_ident(current_database()) AS database,

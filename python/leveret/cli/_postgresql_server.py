@@ -9,13 +9,13 @@ import time
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
-from leveret._admin.postgresql import literal
+from leveret import _core
+from leveret._admin.postgresql import Database, literal
 from leveret._base.durations import duration
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from leveret._admin.postgresql import Database
 
 _MANY_DEAD_ROWS = 50_000
 _OLD_SECONDS = 60.0
@@ -71,8 +71,6 @@ FROM pg_stat_replication r"""
 
 def library_status() -> tuple[str, str]:
     """Tell which libpq is used."""
-    from leveret import _core
-
     path = _core.libpq_path()
     major, minor = divmod(ctypes.CDLL(path).PQlibVersion(), 10_000)
     return "ok", f"{major}.{minor}, {path}"

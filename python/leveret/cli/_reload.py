@@ -20,13 +20,12 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from leveret.cli._sources import Watcher, forget_compiled, sources
+from leveret.cli._sources import Sources, Watcher, forget_compiled, sources
 from leveret.logs import configure
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Sequence
 
-    from leveret.cli._sources import Sources
 
 _USAGE = 2
 _START_PATIENCE = 5.0

@@ -12,7 +12,7 @@ import click
 
 from leveret._admin.calls import is_named
 from leveret._admin.job_filter import undecided_text
-from leveret._admin.search import Filter
+from leveret._admin.search import Filter, Search
 from leveret._base import config
 from leveret._base.durations import seconds_of
 from leveret.cli import _common
@@ -21,7 +21,6 @@ from leveret.errors import Error
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from leveret._admin.search import Search
 
 F = TypeVar("F", bound="Callable[..., Any]")
 

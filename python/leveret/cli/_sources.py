@@ -8,13 +8,12 @@ import threading
 from contextlib import suppress
 from importlib.util import cache_from_source
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Self
 
 from leveret._programs.loading import is_app, source_folder
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
-    from typing import Self
 
 _IGNORED = {"__pycache__", "node_modules", "site-packages", "venv"}
 """Directories without the user's own sources. Those whose names begin with a dot (.venv, .git) are ignored, too."""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from leveret._admin.names import is_notice, main_queue
 from leveret._admin.queue_notes import notes_of
 from leveret._admin.queue_totals import unread_queues
-from leveret._admin.queues import known_queues, maybe, with_pauses
+from leveret._admin.queues import QueueStats, known_queues, maybe, with_pauses
 from leveret._admin.wording import first_of
 from leveret._admin.worker_command import worker_command
 from leveret._admin.workers import workers
@@ -19,7 +19,6 @@ from leveret.cli import _common
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from leveret._admin.queues import QueueStats
     from leveret._core import Client
 
 _PATIENCE = 1.0

@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from leveret import _core
 from leveret._admin.purge import reset
 from leveret._structs import WorkerOptions
 from leveret._tasks.publishing import connection_of
@@ -86,7 +87,6 @@ def _python(url: str | None, jobs: int, rounds: int, threads: int, results: str,
 def run(url: str, plugin: str, number: int, threads: int, shards: int, *, results: bool) -> dict[str, Any]:
     """Measure; raise ClickException if the worker did not run every job."""
     import leveret
-    from leveret import _core
 
     # Shards stay when a run is over, and workers would find them.
     queue = QUEUE if shards == 1 else f"{QUEUE}-{shards}"

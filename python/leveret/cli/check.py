@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from leveret import _core
 from leveret._admin.deployment_check import DeploymentCheck, Report
 from leveret._admin.wording import counted
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
-from leveret._tasks.task import Task
+from leveret._tasks.task import NativeTask, Task
 from leveret._types.annotations import hints_of, signature_of
 from leveret._types.compatibility import misfits
 from leveret._types.names import type_words
@@ -24,7 +25,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from leveret._structs import PluginTask
-    from leveret._tasks.task import NativeTask
     from leveret.app import App
 
 
@@ -52,7 +52,6 @@ def command(targets: tuple[str, ...], waiting: bool, queues: tuple[str, ...], ur
     With --waiting it reads the broker's unfinished jobs, and needs no PLUGIN. Run it with the new code before a
     deployment. It changes nothing. The exit code is 1 if a job could not run.
     """
-    from leveret import _core
     from leveret._programs.loading import is_app, load_app
 
     if not waiting and (queues or _common.url_given(url)):

@@ -13,6 +13,7 @@ import click
 from leveret._admin.brokers import file_of, is_in_process
 from leveret._base.config import text_of
 from leveret._tasks.publishing import connection_of
+from leveret.app import App
 from leveret.cli import _common
 
 if TYPE_CHECKING:
@@ -67,7 +68,6 @@ def command(
     """
     from leveret import logs
     from leveret._programs.loading import load_app
-    from leveret.app import App
     from leveret.dashboard import serve
 
     if target is None:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from leveret import _core
 from leveret._admin.brokers import is_in_process
 from leveret._admin.purge import reset
 from leveret._structs import WorkerOptions
@@ -87,8 +88,6 @@ class _Thread:
     """A worker in this process, for memory://."""
 
     def __init__(self, url: str, plugin: Path, threads: int) -> None:
-        from leveret import _core
-
         self._worker = _core.Worker(WorkerOptions(url, [str(plugin)], [QUEUE], threads))
         self._worker.start()
 

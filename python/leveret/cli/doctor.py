@@ -14,7 +14,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from leveret import _core
 from leveret._admin.brokers import file_of, kind_of
+from leveret._admin.postgresql import Database, database_of
 from leveret._base.more_checks import more_checks
 from leveret.cli import (
     _common,
@@ -30,12 +32,12 @@ from leveret.cli import (
     retention,
 )
 from leveret.cli.build import compiler
+from leveret.errors import Error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from pathlib import Path
 
-    from leveret._admin.postgresql import Database
     from leveret._core import Client
     from leveret._structs import Server
 
@@ -79,8 +81,6 @@ class Checks:
 
     def run(self, check: str, look: Callable[[], tuple[str, str]]) -> bool:
         """Look, and note what was found; an error is a failed check. True unless it failed."""
-        from leveret.errors import Error
-
         try:
             status, detail = look()
         except (Error, OSError, ValueError, click.ClickException) as error:
@@ -132,8 +132,7 @@ def examine(
     url: str | None, queues: Sequence[str] = (), management: str | None = None, *, full: bool = False
 ) -> Checks:
     """Look at everything."""
-    from leveret import __version__, _core
-    from leveret._admin.postgresql import database_of
+    from leveret import __version__
 
     checks = Checks()
     checks.add("leveret", OK, f"{__version__}, plugin ABI {_core.abi_version}")
@@ -211,8 +210,6 @@ def examine_postgresql(checks: Checks, db: Database, prefix: str = "") -> bool:
 
 def examine_rabbitmq(checks: Checks, url: str, queues: Sequence[str], management: str | None) -> None:
     """Check a RabbitMQ server and its store for results."""
-    from leveret import _core
-
     checks.run("broker version", lambda: servers_status(url))
     results = _core.split_results(url)[1]
     if path := file_of(results) if results.startswith("sqlite:") else None:
@@ -242,7 +239,6 @@ def examine_rabbitmq(checks: Checks, url: str, queues: Sequence[str], management
 
 def demo_status() -> tuple[str, str]:
     """Tell whether the packaged plugin loads: proof that plugins do."""
-    from leveret import _core
     from leveret.cli.demo import demo_plugin
 
     tasks = _core.load_plugins([str(demo_plugin())])
@@ -324,8 +320,6 @@ def file_system_status(path: Path) -> tuple[str, str]:
 
 def disk_status(path: Path) -> tuple[str, str]:
     """Tell whether the disk of a SQLite file has room for more jobs."""
-    from leveret import _core
-
     is_full, is_nearly_full, unused = _core.sqlite_room(str(path))
     compact = f"{unused / 1e6:.1f} MB of the file are unused, which leveret compact {path} returns to the disk"
     remedy = "free some space, or remove jobs with leveret purge, leveret purge --dead or leveret jobs erase"
@@ -338,8 +332,6 @@ def disk_status(path: Path) -> tuple[str, str]:
 
 def content_status(path: Path, *, full: bool) -> tuple[str, str]:
     """Search a SQLite file for damage. This reads the whole file, while other programs may use it."""
-    from leveret import _core
-
     size = path.stat().st_size
     if size > _MOST_BYTES and not full:
         return OK, f"{size / 1e6:.1f} MB, not searched for damage: leveret doctor --full does that"
@@ -377,7 +369,6 @@ def permission_status(url: str, queues: Sequence[str]) -> tuple[str, str]:
 
 def redis_status(url: str) -> tuple[str, str]:
     """Tell whether Redis lets its user keep results and idempotency keys, and keeps them itself."""
-    from leveret import _core
     from leveret.cli import _redis
 
     if refused := _redis.missing_rights(url):

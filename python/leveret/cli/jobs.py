@@ -14,14 +14,16 @@ from click.core import ParameterSource
 
 from leveret._admin import lookup
 from leveret._admin.dead_jobs import Selection
-from leveret._admin.jobs import STATES
+from leveret._admin.jobs import STATES, Job
 from leveret._admin.queues import check_name
 from leveret._admin.search import Filter, Search, finished_jobs, list_jobs, unseen
 from leveret._admin.steps import children_of, steps_of
 from leveret._admin.wording import shortened
 from leveret._base.durations import duration
 from leveret._base.job_ids import shown_id
+from leveret._jobs.job import place_of
 from leveret._jobs.states import FINAL
+from leveret.app import App
 from leveret.cli import _acting, _common, _search
 from leveret.cli._progress import interruption, long_action
 from leveret.cli.dead import replayed
@@ -30,7 +32,6 @@ from leveret.errors import NotFound
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from leveret._admin.jobs import Job
     from leveret._core import Client
 
 _SHOWN = 60
@@ -290,9 +291,7 @@ def tell(job: str, name: str, value: str, url: str | None, as_json: bool) -> Non
     VALUE is JSON: true, 17, '"yes"'. It is kept if the job does not wait yet. The first value of a name wins. If
     the job waits already, a value of another type is refused.
     """
-    from leveret._jobs.job import place_of
     from leveret._jobs.telling import tell_typed
-    from leveret.app import App
 
     try:
         told = msgspec.json.decode(value)

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import sys
+import threading
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 
 from leveret._admin.brokers import store_outage
 from leveret._admin.names import main_queue
-from leveret._admin.queues import list_queues
+from leveret._admin.queues import Queue, list_queues
 from leveret.cli import _common, _unread_check
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from leveret._admin.queues import Queue
 
 _COUNTED_EXACTLY = 10_000
 
@@ -50,9 +52,6 @@ def _jobs(queue: Queue, count: int | None, least: int | None) -> int | str | Non
 
 def _serve_metrics(address: str, url: str, names: list[str]) -> None:
     import signal
-    import threading
-    from contextlib import suppress
-    from functools import partial
 
     from leveret._monitoring import broker_metrics, metrics, server
 

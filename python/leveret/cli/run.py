@@ -10,14 +10,18 @@ import click
 import msgspec
 
 from leveret._base.controls import escaped, plain
+from leveret._base.job_ids import split_id
+from leveret._jobs.states import FINISHED
+from leveret._tasks.publishing import connection_of
+from leveret.app import App
 from leveret.cli import _common
+from leveret.errors import NotFound
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from leveret._admin.jobs import DeadJob
     from leveret._core import JobView
-    from leveret.app import App
 
 _QUEUE = "leveret-run"
 """A queue of its own, so that a job which the handler sends is not run as well."""
@@ -39,9 +43,7 @@ def command(
     ends the process. Jobs that the handler sends by the APP go nowhere. Only --dead reads a broker, and changes nothing
     there.
     """
-    from leveret._base.job_ids import split_id
     from leveret._programs.loading import is_app, load_app
-    from leveret._tasks.publishing import connection_of
 
     count = next((i for i, word in enumerate(words) if i and not _is_target(word)), len(words))
     targets, rest = words[:count], words[count:]
@@ -107,7 +109,6 @@ def _line_of(dead: DeadJob) -> dict[str, Any]:
 def _dead_job(job: str, url: str | None, queue: str | None) -> DeadJob:
     """Return a dead job. Raises NotFound."""
     from leveret._admin.dead_jobs import dead_with_id
-    from leveret.errors import NotFound
 
     broker = _common.client(url, must_exist=True)
     try:
@@ -123,9 +124,6 @@ def _dead_job(job: str, url: str | None, queue: str | None) -> DeadJob:
 def _run(app: App | None, plugins: Sequence[str], job: str, line: dict[str, Any]) -> JobView:
     """Run a job and return how it has finished."""
     from leveret import _core
-    from leveret._jobs.states import FINISHED
-    from leveret._tasks.publishing import connection_of
-    from leveret.app import App
     from leveret.testing import Engine
 
     known = {task["name"] for task in _core.load_plugins(list(plugins))} | set(app.load() if app else ())

@@ -11,20 +11,18 @@ import msgspec
 
 from leveret import _core
 from leveret._base.durations import seconds_of
-from leveret._tasks.cron import cron, every
+from leveret._tasks.cron import When, cron, every
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.schedule import define, define_line
 from leveret.app import App
 from leveret.cli import _common
-from leveret.schedules.control import schedule_as_json, store
+from leveret.schedules.control import Schedule, schedule_as_json, store
 from leveret.schedules.troubles import troubles
 
 if TYPE_CHECKING:
     from collections.abc import Generator
     from datetime import datetime
 
-    from leveret._tasks.cron import When
-    from leveret.schedules.control import Schedule
 
 _MOST_ROWS = 500
 _USAGE = 2

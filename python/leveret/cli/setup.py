@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from leveret import _core
 from leveret._admin.brokers import kind_of
 from leveret._admin.names import suspects_queue
 from leveret._admin.postgresql import Database, database_of
@@ -67,8 +68,6 @@ def command(
     On RabbitMQ it shows queues and policies, and asks before it creates them. Without the management plugin it prints
     the rabbitmqctl commands for the policies. From then on, a SQL store keeps the retries, delayed jobs and dead jobs.
     """
-    from leveret import _core
-
     chosen = _common.shared_url(address or url)
     db, is_rabbitmq = database_of(chosen), kind_of(chosen) == "rabbitmq"
     roles = {"reader": list(reader), "sender": list(sender), "worker": list(worker)}

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from leveret._admin.queues import list_queues, oldest_wait
+from leveret._admin.queues import Queue, list_queues, oldest_wait
 from leveret._admin.wording import counted
-from leveret._admin.workers import workers
+from leveret._admin.workers import WorkerReport, workers
 from leveret._base.durations import duration
 from leveret.cli import _common
 from leveret.cli.queues import queue_columns
@@ -18,8 +18,6 @@ from leveret.cli.queues import queue_columns
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from leveret._admin.queues import Queue
-    from leveret._admin.workers import WorkerReport
     from leveret._core import Client
 
 _SHOWN_JOBS = 20

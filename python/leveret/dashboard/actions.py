@@ -17,7 +17,7 @@ from leveret._admin.lookup import cancel, find_job
 from leveret._admin.marking import result_from_json
 from leveret._admin.pauses import pause, resume
 from leveret._admin.stacks import PATIENCE, find_stack
-from leveret._admin.waiting_jobs import cancel_matching, count_matching, delayed_message, run_now
+from leveret._admin.waiting_jobs import Matches, cancel_matching, count_matching, delayed_message, run_now
 from leveret._admin.wording import counted, first_of
 from leveret._base.controls import plain
 from leveret._base.job_ids import with_slash
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable, Sequence
 
     from leveret._admin.search import Filter
-    from leveret._admin.waiting_jobs import Matches
     from leveret._core import Client
     from leveret.dashboard.broker import Broker
     from leveret.dashboard.redaction import Hiding

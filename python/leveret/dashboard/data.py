@@ -7,34 +7,29 @@ from typing import TYPE_CHECKING, Any
 
 from leveret._admin.calls import parameters_of
 from leveret._admin.diagnose import why
-from leveret._admin.jobs import Job, sent
+from leveret._admin.jobs import Attempt, Job, sent
 from leveret._admin.learned import learned_by
 from leveret._admin.limits import find_limits
-from leveret._admin.lookup import find_job, look_up
+from leveret._admin.lookup import Details, find_job, look_up
 from leveret._admin.names import main_queue
-from leveret._admin.steps import children_of, having_steps, steps_of
+from leveret._admin.steps import KeptStep, children_of, having_steps, steps_of
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import shown_id, with_slash
 from leveret.dashboard import job_lists
 from leveret.dashboard.errors import status_of
 from leveret.dashboard.filters import ON_PAGE
 from leveret.dashboard.health import health
-from leveret.dashboard.history import SPANS, now_ms
+from leveret.dashboard.history import SPANS, History, now_ms
 from leveret.dashboard.rates import PerSecond
-from leveret.dashboard.redaction import LEARNED
+from leveret.dashboard.redaction import LEARNED, Hiding
 from leveret.schedules.control import schedule_as_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from leveret._admin.jobs import Attempt
-    from leveret._admin.lookup import Details
-    from leveret._admin.steps import KeptStep
     from leveret._core import Client
     from leveret.dashboard.broker import Broker
-    from leveret.dashboard.history import History
     from leveret.dashboard.poller import Seen, Watch
-    from leveret.dashboard.redaction import Hiding
 
 _PAGE = 50
 """Steps of a page."""

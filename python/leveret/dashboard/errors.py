@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from leveret.errors import Error, NotFound, Unsupported
+
 if TYPE_CHECKING:
     from threading import Thread
 
@@ -21,8 +23,6 @@ class Refused(Exception):  # noqa: N818 - it is an answer
 
 def status_of(error: Exception) -> int | None:
     """Return the status for an error of the package; None for an unexpected error."""
-    from leveret.errors import Error, NotFound, Unsupported
-
     if isinstance(error, Refused):
         return error.status
     if isinstance(error, NotFound):

@@ -8,22 +8,19 @@ import threading
 from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._admin.limits import longest_waits
-from leveret._admin.queue_totals import Queues, with_busy_readers
+from leveret._admin.queue_totals import Queues, QueueTotal, with_busy_readers
 from leveret._admin.stalls import Stalls
-from leveret._admin.workers import reports
+from leveret._admin.workers import WorkerReport, reports
 from leveret.dashboard.cache import Shared
 from leveret.dashboard.errors import status_of
 from leveret.dashboard.health import Late
-from leveret.dashboard.history import now_ms
+from leveret.dashboard.history import History, now_ms
 from leveret.dashboard.rates import PerSecond, Rates
 from leveret.schedules.lateness import LateSchedules
 
 if TYPE_CHECKING:
-    from leveret._admin.queue_totals import QueueTotal
-    from leveret._admin.workers import WorkerReport
     from leveret._core import Client
     from leveret.dashboard.broker import Broker
-    from leveret.dashboard.history import History
     from leveret.dashboard.scrubbing import Scrubber
 
 _EVERY = 5.0

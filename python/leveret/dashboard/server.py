@@ -5,11 +5,9 @@ from __future__ import annotations
 import socket
 import threading
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 if TYPE_CHECKING:
-    from typing import Self
-
     from leveret.dashboard.wsgi import Site
 
 _THREADS = 8

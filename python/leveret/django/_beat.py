@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 import threading
 from collections import Counter
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import lru_cache, wraps
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
@@ -19,9 +19,9 @@ from django.db import router, transaction
 from django.db.models import F
 from django.utils import timezone
 
-from leveret._tasks.cron import Cron, cron, every
-from leveret._tasks.middleware import Middleware
-from leveret._tasks.registry import sender_of
+from leveret._tasks.cron import Cron, When, cron, every
+from leveret._tasks.middleware import Middleware, Outgoing
+from leveret._tasks.registry import AnyApp, sender_of
 from leveret._tasks.schedule import fitting_name
 from leveret._tasks.task import Args
 from leveret.django._settings import QUEUE_READER
@@ -29,11 +29,7 @@ from leveret.errors import Error
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from datetime import datetime
 
-    from leveret._tasks.cron import When
-    from leveret._tasks.middleware import Outgoing
-    from leveret._tasks.registry import AnyApp
 
 _NAME = "periodic_task_name"
 """The header with the name of a job's row, as in Celery."""

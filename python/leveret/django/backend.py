@@ -25,7 +25,7 @@ from leveret._tasks.publishing import connection_of
 from leveret._tasks.registry import registry_of
 from leveret.django._framework import BaseTaskBackend, InvalidTask, Task, TaskResultDoesNotExist, signals, task_backends
 from leveret.django._settings import QUEUE_READER
-from leveret.django._site import extensions, site_app
+from leveret.django._site import SiteApp, extensions, site_app
 from leveret.django._task_handlers import handler_of
 from leveret.django._task_results import header_of, mark_of, plain, result_of, waiting_job
 
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from leveret._admin.job_info import JobInfo
     from leveret._tasks.sender import P, R
     from leveret.django._framework import TaskResult
-    from leveret.django._site import SiteApp
 
 __all__ = ["LeveretBackend"]
 

@@ -10,18 +10,16 @@ so that a new leader sends the same message again. On a broker without keys both
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from leveret._base.tick_ids import message_id
-from leveret.schedules.state import Burst
+from leveret.schedules.state import Burst, State
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
-    from typing import TypeAlias
 
     from leveret._tasks.cron import When
     from leveret._tasks.schedule import Definition
-    from leveret.schedules.state import State
 
     _Route: TypeAlias = tuple[str, str, int, str, int, bool]
     """The fields of their definitions that the jobs of one message have in common."""

@@ -20,10 +20,10 @@ from leveret._jobs.connection import running_workers
 from leveret._jobs.job import Job, JobState
 from leveret._tasks.cron import When  # noqa: TC001 - FastAPI and pydantic read the annotations of Schedule
 from leveret._tasks.publishing import connection_of
-from leveret._tasks.schedule import Group, define, encode
+from leveret._tasks.schedule import Definition, Group, define, encode
 from leveret._tasks.spec import spec_of
 from leveret.errors import NotFound
-from leveret.schedules.facts import Facts
+from leveret.schedules.facts import Change, Facts
 from leveret.schedules.middleware import line_of
 from leveret.schedules.outcomes import ends_of, places_of
 from leveret.schedules.run_now import ask, send_now
@@ -35,9 +35,7 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
     from leveret._tasks.registry import AnyApp
-    from leveret._tasks.schedule import Definition
     from leveret._tasks.task import Args
-    from leveret.schedules.facts import Change
 
 _MOST_LOOKS = 100
 

@@ -9,7 +9,7 @@ without workers removes nothing.
 from __future__ import annotations
 
 import hashlib
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 
@@ -17,18 +17,16 @@ from leveret._tasks.registry import registry_of
 from leveret._tasks.schedule import Group, Maker, application_of, checksum, decode, define, given_name, package_of
 from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Args
-from leveret.schedules.facts import Facts, split
+from leveret.schedules.facts import Change, Facts, split
 from leveret.schedules.state import ALIVE, GROUPS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
-    from typing import TypeAlias
 
     from leveret._core import Client
     from leveret._tasks.cron import When
     from leveret._tasks.registry import AnyApp, Row
     from leveret._tasks.schedule import Definition
-    from leveret.schedules.facts import Change
 
     _Known: TypeAlias = tuple[tuple[Any, ...] | None, Definition]
     """A schedule's comparison key and its definition."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from secrets import token_hex
 from typing import TYPE_CHECKING
 
@@ -15,8 +15,8 @@ from leveret._admin.retention import OldDead
 from leveret._base import clock
 from leveret._base.django_care import care
 from leveret._tasks.publishing import connection_of
-from leveret._tasks.registry import registry_of
-from leveret._tasks.schedule import ANYBODYS, Group, decode, encode
+from leveret._tasks.registry import AnyApp, registry_of
+from leveret._tasks.schedule import ANYBODYS, Definition, Group, decode, encode
 from leveret.errors import Closed, Error
 from leveret.schedules.declared import Declared, defined, store_table
 from leveret.schedules.facts import Facts
@@ -30,11 +30,8 @@ from leveret.schedules.versions import Versions
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
-    from contextvars import Context
 
     from leveret._core import Client
-    from leveret._tasks.registry import AnyApp
-    from leveret._tasks.schedule import Definition
 
 ROLE = "schedules"
 _STEP = 1.0

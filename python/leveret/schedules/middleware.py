@@ -8,12 +8,11 @@ import msgspec
 
 from leveret import _core
 from leveret._base.tick_ids import TICK
-from leveret._tasks.registry import sender_of
+from leveret._tasks.registry import AnyApp, sender_of
 from leveret._tasks.spec import spec_of
 from leveret._types.arguments import JobLine, arguments, parameters_of
 
 if TYPE_CHECKING:
-    from leveret._tasks.registry import AnyApp
     from leveret._tasks.schedule import Definition
 
 

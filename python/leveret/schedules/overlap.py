@@ -20,12 +20,11 @@ from leveret._base.job_ids import shown_id
 from leveret._jobs.states import FINISHED
 from leveret.errors import NotFound
 from leveret.schedules.outcomes import ends_of, places_of
-from leveret.schedules.state import WITNESS, Witness
+from leveret.schedules.state import WITNESS, Known, Witness
 
 if TYPE_CHECKING:
     from leveret._core import Client
     from leveret.schedules.batches import Entry, Packet
-    from leveret.schedules.state import Known
 
 UNDECIDED = ""
 """In place of a reason: it is not known yet whether the job has ended."""

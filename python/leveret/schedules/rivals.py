@@ -8,11 +8,10 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from leveret._tasks.schedule import Group, decode
+from leveret._tasks.schedule import Group, Maker, decode
 from leveret.schedules.state import GROUPS
 
 if TYPE_CHECKING:
-    from leveret._tasks.schedule import Maker
     from leveret.schedules.declared import Declared
     from leveret.schedules.facts import Facts
     from leveret.schedules.versions import Versions

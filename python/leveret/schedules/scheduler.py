@@ -18,12 +18,13 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from leveret import _core
 from leveret._admin.wording import first_of
 from leveret._base.job_ids import shown_id
 from leveret._base.tick_ids import message_id, shift_of
 from leveret.errors import BrokerUnavailable, PublishUnknown
 from leveret.schedules.batches import Entry, Packet, Sending, by_name, pack
-from leveret.schedules.facts import PART, Facts, split
+from leveret.schedules.facts import PART, Change, Fact, Facts, split
 from leveret.schedules.outcomes import ends_of
 from leveret.schedules.overlap import UNDECIDED, LastJobs
 from leveret.schedules.run_now import answer
@@ -36,7 +37,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._tasks.cron import When
     from leveret._tasks.schedule import Definition, Group
-    from leveret.schedules.facts import Change, Fact
     from leveret.schedules.state import Burst
 
 _SECOND = 1000
@@ -453,8 +453,6 @@ class Scheduler:
 
     def _send(self, packets: list[Packet], now: int, client: Client) -> None:
         """Send jobs, many at a time, with their keys where the broker has keys."""
-        from leveret import _core
-
         answers = _core.SentQueue()
         answered = select.poll()
         answered.register(answers, select.POLLIN)

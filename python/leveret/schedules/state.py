@@ -27,21 +27,17 @@ from __future__ import annotations
 
 import logging
 from secrets import token_hex
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 
 from leveret._admin.pauses import PURGED
 from leveret._base import clock
-from leveret._tasks.schedule import Group, decode
-from leveret.schedules.facts import PART
+from leveret._tasks.schedule import Definition, Group, decode
+from leveret.schedules.facts import PART, Change, Fact
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
-    from typing import TypeAlias
-
-    from leveret._tasks.schedule import Definition
-    from leveret.schedules.facts import Change, Fact
 
     _Chosen: TypeAlias = tuple[Definition, Group]
     """An active schedule, and where it comes from."""

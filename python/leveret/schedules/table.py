@@ -13,7 +13,7 @@ import msgspec
 
 from leveret._base.django_care import care
 from leveret._tasks.registry import registry_of
-from leveret._tasks.schedule import Group, application_of, decode
+from leveret._tasks.schedule import Definition, Group, application_of, decode
 from leveret.schedules.declared import defined, table_changes
 from leveret.schedules.state import GROUPS, TROUBLES
 
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from contextvars import Context
 
     from leveret._tasks.registry import AnyApp, Row
-    from leveret._tasks.schedule import Definition
     from leveret.schedules.facts import Change, Facts
 
 _EVERY = 3.0

@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from leveret._tasks.cron import Cron
-
-if TYPE_CHECKING:
-    from leveret._tasks.cron import When
+from leveret._tasks.cron import Cron, When
 
 NEVER = 253_402_300_799_000
 """The end of the year 9999, in milliseconds since 1970."""

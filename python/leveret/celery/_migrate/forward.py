@@ -15,7 +15,7 @@ from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
 from leveret.celery import _flows
 from leveret.celery._packing import queues
-from leveret.celery._sending import HEADER, call_of, translated
+from leveret.celery._sending import HEADER, Prepared, call_of, translated
 from leveret.celery._state import stored_id
 from leveret.celery._trees import as_list, named, tree
 from leveret.celery._values import encoded
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from leveret._options.settings import OneSend
     from leveret.celery._migrate.brokers import Waiting
     from leveret.celery._migrate.report import Report
-    from leveret.celery._sending import Prepared
 
 _SAFE = {"application/json", "application/x-msgpack", "application/x-yaml"}
 """The formats whose decoding runs no code of the sender's choice."""

@@ -6,11 +6,11 @@ import inspect
 import os
 import threading
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, tzinfo
 from functools import cache, partial
 from importlib import import_module
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Self, TypeVar, overload
 
 from leveret.celery import _flows, _original, _sending
 from leveret.celery._broker import Broker
@@ -31,8 +31,6 @@ from leveret.celery.signals import Signal
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from datetime import tzinfo
-    from typing import Self
 
     import leveret
     from leveret.celery._typing import BoundDecorator, Decorator, TaskOf
