@@ -77,10 +77,7 @@ def _named(ids: list[str]) -> str:
 def choose(client: Client, meant: Filter, action: LongAction | None = None) -> Chosen:
     """Return the jobs with the filter's ids, or else search for those that match it.
 
-    Args:
-        client: The connection.
-        meant: Which jobs. With ids, its queues only say where to look, and its other fields do not count.
-        action: Counts the jobs found.
+    With ids, its queues only say where to look, and its other fields do not count. `action` counts the jobs found.
 
     Raises:
         NotFound: For a named queue that is not there.
@@ -213,7 +210,6 @@ class Erasures:
     """Follows the fact `erased`. One thread at a time may use it."""
 
     def __init__(self) -> None:
-        """Begin without having asked."""
         self._revision = 0
         self._last = ""
 

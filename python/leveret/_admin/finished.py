@@ -49,12 +49,9 @@ class EndedJob(NamedTuple):
 
 
 def record_pages(client: Client, part: str, cursor: str) -> Iterator[tuple[list[Record], str | None]]:
-    """Yield pages of records, each with the cursor of the next one, or None.
+    """Yield pages of records, each with the cursor of the next one, or None. An empty cursor means the newest record.
 
-    Args:
-        client: The connection.
-        part: Records without this text may be left out. It has lower-case ASCII letters, digits and `.@-`.
-        cursor: Where to start; empty for the newest record.
+    Records without `part` may be left out. It has lower-case ASCII letters, digits and `.@-`.
 
     Raises:
         ValueError: If no page can have given the cursor.
@@ -89,13 +86,7 @@ def _order(message: str) -> tuple[int, str]:
 
 
 def jobs_of(client: Client, records: list[Record], states: Container[str]) -> Iterator[tuple[Record, list[EndedJob]]]:
-    """Yield each record with the finished jobs whose last lines it has, the last to finish first.
-
-    Args:
-        client: The connection.
-        records: Of one page.
-        states: Only the jobs with one of these outcomes.
-    """
+    """Yield each record of a page with the jobs in `states` whose last lines it has, the last to finish first."""
     for start in range(0, len(records), _AT_ONCE):
         some = records[start : start + _AT_ONCE]
         whole = {each.message: each.data is None for each in some}

@@ -46,12 +46,7 @@ def mark_done(client: Client, id_: object, result: object, tasks: Mapping[str, A
 
 
 def result_from_json(text: str, of: Iterable[str], tasks: Mapping[str, Any]) -> Step:
-    """Return a result that a person has typed, for jobs of some tasks.
-
-    Args:
-        text: The result as JSON.
-        of: The names of the jobs' tasks.
-        tasks: The app's tasks. The result is checked only for these.
+    """Return a result that a person has typed, for jobs of the tasks in `of`. It is checked only for the app's `tasks`.
 
     Raises:
         ValueError: If it is not JSON, or does not fit the return type of a task.

@@ -28,7 +28,6 @@ class Notes:
     """The notes of one broker. Any thread may use it."""
 
     def __init__(self) -> None:
-        """Begin without notes."""
         self._lock = threading.Lock()
         self._revision = 0
         self._notes: dict[str, tuple[bytes, int]] = {}

@@ -63,12 +63,7 @@ class QueueStats:
 
 
 def with_held_jobs(queues: Iterable[QueueStats], live: Iterable[WorkerReport]) -> list[QueueStats]:
-    """Return the statistics with the unstarted jobs of workers moved from `running_jobs` to `ready_jobs`.
-
-    Args:
-        queues: As the broker gave them.
-        live: The reports of the workers that have not stopped.
-    """
+    """Return the statistics with the unstarted jobs of live workers moved from `running_jobs` to `ready_jobs`."""
     readers: dict[str, list[WorkerReport]] = {}
     for worker in live:
         for name in {*worker.main_queues, *(main_queue(each.queue) for each in worker.held or ())}:

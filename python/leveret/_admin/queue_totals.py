@@ -38,7 +38,6 @@ class Queues:
     """Reads the queues again and again. One thread at a time may use it."""
 
     def __init__(self) -> None:
-        """Start without any known queue."""
         self._asked: dict[str, tuple[float, float, int]] = {}
         """When to ask a broker that cannot list its queues for a queue and its parts, and how long to wait then.
 
@@ -47,13 +46,7 @@ class Queues:
         self._parts: dict[str, list[str]] = {}
 
     def rows(self, client: Client, names: Iterable[str], live: Sequence[WorkerReport] = ()) -> list[QueueTotal]:
-        """Return a row for each queue, by name.
-
-        Args:
-            client: The connection.
-            names: The queues to look for where the broker cannot list its own.
-            live: The reports of the workers that have not stopped.
-        """
+        """Return a row for each queue, by name. It looks for `names` where the broker cannot list its queues."""
         found = known_queues(client) if client.abilities().lists_queues else self._named(client, names)
         parts: dict[str, list[Queue]] = {}
         for queue in with_pauses(client, with_held_jobs(found, live)):

@@ -18,9 +18,7 @@ _AT_ONCE = 16
 def ahead(client: Client, queues: Sequence[QueueStats]) -> Client:
     """Return a client that reads the first dead jobs of several queues in parallel when asked for one queue's.
 
-    Args:
-        client: The connection. It is returned unchanged if its broker reads dead jobs quickly.
-        queues: The statistics of the queues, in the order in which they will be read.
+    `queues` are in the order in which they will be read. A client whose broker reads dead jobs quickly stays as it is.
     """
     if not client.abilities().locks_dead_jobs:
         return client

@@ -26,7 +26,6 @@ class ResultCap(NamedTuple):
     """Milliseconds since 1970."""
 
     def __str__(self) -> str:
-        """Describe it for people."""
         text = f"results and records of finished jobs may have {self.cap_bytes / 2**20:,.0f} MiB"
         if self.last_drop is None:
             return text

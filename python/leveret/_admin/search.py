@@ -114,14 +114,7 @@ class Search:
         return self._looked_at >= _AT_LEAST and time.monotonic() - self._found > self.patience
 
     def through(self, queue: str, state: str, of: int | None, items: Iterator[T]) -> Iterator[T]:
-        """Yield the items until the search is over.
-
-        Args:
-            queue: The queue that is searched.
-            state: The state of its jobs.
-            of: How many items there are.
-            items: Messages, or dead jobs.
-        """
+        """Yield the messages or dead jobs of a queue until the search is over. `of` is how many there are."""
         for looked_at, item in enumerate(items):
             if self.over:
                 self.left_out.append(LeftOut(queue, state, "time", looked_at, of))
@@ -256,13 +249,8 @@ def find_jobs(client: Client, meant: Filter, limit: int = 100, after: str = "", 
 
     Dead and finished jobs come newest first.
 
-    Args:
-        client: The connection.
-        meant: Which jobs.
-        limit: How many, at most.
-        after: `next` of an earlier page.
-        patience: The search ends when it has found nothing for so many seconds. With `contains` it ends after that time
-            in any case, so that the first matches can be shown.
+    The search ends when it has found nothing for `patience` seconds. With `contains` it ends after that time in any
+    case, so that the first matches can be shown.
 
     Raises:
         NotFound: For a named queue that is not there.

@@ -25,7 +25,6 @@ class Stalls:
     """Compares looks at a broker. One thread at a time may use it."""
 
     def __init__(self) -> None:
-        """Start without any look."""
         self._stalls: dict[str, _Stall] = {}
         self._looked = 0.0
 

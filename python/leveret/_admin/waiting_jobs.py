@@ -193,10 +193,7 @@ def run_now(client: Client, id_: str, *, with_others: bool = False) -> int:
 
     A job that waits to be told a value runs too. It waits again if its code still asks for the value.
 
-    Args:
-        client: The connection.
-        id_: The job's id.
-        with_others: Also end the delay of the jobs that share its message. It cannot end for one of them alone.
+    Jobs that share a message also share their delay, so it ends only `with_others`.
 
     Returns:
         The number of jobs whose delay has ended.

@@ -115,14 +115,11 @@ class Entered:
         loop: asyncio.AbstractEventLoop,
         ended_early: Callable[[BaseException | None], None] | None = None,
     ) -> None:
-        """Create it.
+        """Take a loop that another thread runs.
 
-        Args:
-            manager: The context manager.
-            loop: A loop that another thread runs.
-            ended_early: If the manager cancels its own block, as a timeout or a task group does, it is left
-                immediately, and this function gets its exception. Without the function the cancellation waits for the
-                end of the `with` block, because a thread cannot be cancelled.
+        If the manager cancels its own block, as a timeout or a task group does, it is left immediately, and
+        `ended_early` gets its exception. Without that function the cancellation waits for the end of the `with` block,
+        because a thread cannot be cancelled.
         """
         self._manager = manager
         self._ended_early = ended_early
@@ -132,7 +129,6 @@ class Entered:
         self._tokens: list[Token[Any]] = []
 
     def __enter__(self) -> None:
-        """Enter the manager."""
         self._call.start(self._hold)
         try:
             self._call.wait(lambda: self._inside)

@@ -57,11 +57,7 @@ class Key(NamedTuple):
         return "a name or an array of names" if self.kind == "names" else "a text"
 
     def read(self, value: Any, source: str) -> Any:
-        """Check and return a value from a file or an environment variable.
-
-        Args:
-            value: The value in TOML. An environment variable is a string.
-            source: Where it was set, for messages.
+        """Check and return a value from TOML, or the text of an environment variable. `source` is where it was set.
 
         Raises:
             ValueError: If it is invalid. The message says where it is, and what it must be.
@@ -277,11 +273,7 @@ def from_project(path: str | None = None) -> dict[str, Any]:
 
 
 def lookup(name: str, project: Mapping[str, Any] | None = None) -> Setting:
-    """Return a setting that no flag and no argument gave.
-
-    Args:
-        name: The key.
-        project: What `from_project` returned; looked up by default.
+    """Return a setting that no flag and no argument gave. `project` is what `from_project` returned, if it was called.
 
     Raises:
         ValueError: If the value is invalid.
@@ -321,10 +313,7 @@ def unknown_variables() -> list[tuple[str, str]]:
 
 
 def url(said: str | None = None) -> str:
-    """Return the broker's URL.
-
-    Args:
-        said: The URL that the program passed. By default the configured one.
+    """Return the broker's URL: the one that the program passed, or else the configured one.
 
     Raises:
         ValueError: If the configuration is invalid, or a path is not UTF-8 and so cannot be passed to other programs.

@@ -80,11 +80,9 @@ class Ids(Sequence[str]):
     __slots__ = ("_jobs",)
 
     def __init__(self, jobs: Sequence[_HasId]) -> None:
-        """Make it for a sequence of jobs."""
         self._jobs = jobs
 
     def __len__(self) -> int:
-        """Return the number of jobs."""
         return len(self._jobs)
 
     @overload
@@ -92,7 +90,6 @@ class Ids(Sequence[str]):
     @overload
     def __getitem__(self, index: slice, /) -> list[str]: ...
     def __getitem__(self, index: int | slice, /) -> str | list[str]:
-        """Return the id of one job, or those of a slice."""
         if isinstance(index, slice):
             return [job.id for job in self._jobs[index]]
         return self._jobs[index].id

@@ -22,10 +22,7 @@ _NAMED = 46
 def message_id(schedule: str, tick: int, *, fresh: bool = False) -> str:
     """Return the id of the message with a job of a tick, which is given in milliseconds since 1970.
 
-    Args:
-        schedule: The schedule's name.
-        tick: The tick's time.
-        fresh: Return a new id each time. By default every worker gets the same id for a tick.
+    Every worker gets the same id for a tick. With `fresh`, the id is a new one each time.
     """
     if fresh:
         name = getrandbits(_NAMED)

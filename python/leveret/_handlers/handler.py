@@ -514,11 +514,9 @@ class Handlers:
         self._handlers.clear()
 
     def __iter__(self) -> Iterator[Handler]:
-        """Yield the compiled handlers."""
         return iter(self._handlers)
 
     def __len__(self) -> int:
-        """Return the number of handlers."""
         return len(self._handlers)
 
     @property

@@ -16,7 +16,6 @@ class Uncommitted:
     """The transactions of one send. The broker is asked, because the application's connection has moved on."""
 
     def __init__(self) -> None:
-        """Create it without messages."""
         self.transactions: list[str] = []
         """For each message, PostgreSQL's id of the transaction or savepoint that stored it."""
         self.duplicates: set[int] = set()
@@ -30,11 +29,7 @@ class Uncommitted:
     def check(self, client: Client, message: int, job: str, exists: Callable[[], bool]) -> None:
         """Raise RuntimeError while a message's transaction is open, and NotFound after its rollback.
 
-        Args:
-            client: The connection to ask.
-            message: The message's position in the send.
-            job: How errors name the job.
-            exists: Asks the broker whether it has the job.
+        `message` is its position in the send. Errors name the `job`, and `exists` asks the broker whether it has it.
         """
         transaction = self.transactions[message]
         try:

@@ -51,12 +51,7 @@ class Watch:
         self._found: tuple[Rows, str] = [], ""
 
     def look(self, url: str, names: Iterable[str]) -> tuple[Rows, str]:
-        """Return the metrics, and the reason if there are none.
-
-        Args:
-            url: The broker's.
-            names: Queues to look at where the broker cannot list its own.
-        """
+        """Return the metrics, or why there are none. `names` are for a broker that cannot list its queues."""
         with self._changed:
             self._names = frozenset(names)
             self._last = time.monotonic()
@@ -134,10 +129,7 @@ class Reader:
         self._schedules = LateSchedules(client)
 
     def read(self, names: Iterable[str]) -> Rows:
-        """Return the metrics.
-
-        Args:
-            names: Queues to look at where the broker cannot list its own.
+        """Return the metrics. `names` are for a broker that cannot list its queues.
 
         Raises:
             leveret.Error: If the broker does not answer.

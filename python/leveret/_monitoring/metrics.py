@@ -57,9 +57,7 @@ _watch = Watch()
 def answer(accept: str, *, ready: bool) -> tuple[str, bytes]:
     """Return the content type and the text of `/metrics` for the worker of this process.
 
-    Args:
-        accept: The request's header `Accept`.
-        ready: Whether the worker reads all of its queues.
+    `accept` is the request's header. A worker is `ready` while it reads all of its queues.
     """
     measured, url = _core.worker_measures() or "", _core.running_worker_url()
     families = [_family(each) for each in _core.worker_metrics(ready, measured, url)]

@@ -84,9 +84,7 @@ class _Handler(BaseHTTPRequestHandler):
 def serve(address: str, metrics: Callable[[str], tuple[str, bytes]] | None = None) -> ThreadingHTTPServer:
     """Answer health checks on threads of this process until it exits.
 
-    Args:
-        address: See `parse_address`.
-        metrics: For a process without a worker: gives the type and the text of `/metrics` for a header `Accept`.
+    In a process without a worker, `metrics` gives the type and the text of `/metrics` for a header `Accept`.
 
     Raises:
         ValueError: If the address is invalid, or the server cannot listen on it.

@@ -53,7 +53,6 @@ class Report:
     """The worker's side: files in memory that child processes inherit. Use it in a `with` block."""
 
     def __enter__(self) -> Self:
-        """Create the files."""
         from leveret import _core
 
         try:
@@ -66,7 +65,6 @@ class Report:
         return self
 
     def __exit__(self, *_error: object) -> None:
-        """Close the files."""
         os.close(self.descriptor)
         os.close(self.log)
 

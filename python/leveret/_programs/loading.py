@@ -88,9 +88,6 @@ def source_folder(target: str) -> Path:
 
     For an installed package it is the package's own folder, because the parent folder contains other projects.
 
-    Args:
-        target: As `load_app` takes it.
-
     Raises:
         ValueError: If there is no such module. For a dotted name, only the top-level package is checked.
     """

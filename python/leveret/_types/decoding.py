@@ -54,9 +54,7 @@ class _Custom(type):
 def readable(annotation: Any, known: dict[Any, Any] | None = None) -> Any:
     """Return the annotation if msgspec can read it, or else an equivalent one for msgspec and `decode_hook`.
 
-    Args:
-        annotation: A type, resolved.
-        known: For recursive calls, because classes may contain themselves.
+    The annotation must be resolved. `known` is for recursive calls, because classes may contain themselves.
 
     Raises:
         TypeError: If there is no equivalent. Resolving the annotations of a class may also raise other errors.

@@ -167,17 +167,7 @@ def signature(  # noqa: PLR0913 - all that is signed
     body: bytes,
     headers: Mapping[str, str] | None = None,
 ) -> str:
-    """Return the header `x-leveret-signature` of a message.
-
-    Args:
-        key: The key's id.
-        secret: Its secret.
-        id: The message's id.
-        queue: The queue that it is published to.
-        reply: The queue for its results. Empty if there is none.
-        body: Its lines.
-        headers: Its other headers.
-    """
+    """Return the header `x-leveret-signature` of a message. `key` is the id of the secret, and `reply` may be empty."""
     said = headers or {}
     fields = (
         b"leveret-message-1",

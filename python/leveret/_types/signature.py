@@ -51,11 +51,7 @@ class Compiled(typing.NamedTuple):
 def compile_signature(function: Callable[..., Any], task: str, *, native: bool, typed: bool = True) -> Compiled:
     """Compile the signature of `function` for the task with this name.
 
-    Args:
-        function: The decorated function.
-        task: The task's name.
-        native: A C++ handler runs it, so names and defaults are converted to positions here.
-        typed: Whether to use the annotations.
+    For a `native` task, names and defaults are converted to positions here. Annotations count only if it is `typed`.
 
     Raises:
         ValueError: If a default of a native task cannot be sent.

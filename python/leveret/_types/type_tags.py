@@ -50,13 +50,7 @@ def parse(types: bytes) -> dict[str, dict[str, Any]]:
 
 
 def read(data: bytes, kind: Any, decode: Any) -> Any:
-    """Read an argument.
-
-    Args:
-        data: The value as JSON.
-        kind: Its type.
-        decode: Reads values without a type. It is the method of a decoder for the annotation.
-    """
+    """Read an argument from JSON. `decode` is the method of the annotation's decoder, for values without a type."""
     try:
         return restore(msgspec.json.decode(data), kind, _shape_of_decoder(decode.__self__))
     except Exception:

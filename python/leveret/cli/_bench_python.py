@@ -291,13 +291,7 @@ def _queue(broker: Client) -> Generator[None]:
 
 
 def problem(counts: dict[str, Any], stats: QueueStats, number: int) -> str | None:
-    """Return why a worker's run is invalid; None if it ran every job once and the queue is empty.
-
-    Args:
-        counts: The worker's summary.
-        stats: The queue's statistics after the run.
-        number: The jobs that were sent.
-    """
+    """Return why a worker's run is invalid; None if it ran each of `number` jobs once and the queue is empty."""
     ended = {name: counts[name] for name in ("retried", "dead", "expired", "cancelled", "returned") if counts[name]}
     if counts["succeeded"] != number or ended:
         also = "".join(f", {count:,} {name}" for name, count in ended.items())
@@ -364,11 +358,7 @@ def _output(*words: str) -> str:
 
 
 def machine(folder: Path | None) -> dict[str, Any]:
-    """Return a description of the machine that was measured.
-
-    Args:
-        folder: Where the SQLite file is.
-    """
+    """Return a description of the machine that was measured. `folder` has the SQLite file."""
     from leveret import __version__, _core
     from leveret.cli.doctor import mount_of
 

@@ -137,7 +137,6 @@ class SqliteFile(click.Path):
     """The type of a SQLite file that exists."""
 
     def __init__(self) -> None:
-        """Make it."""
         super().__init__(exists=True, dir_okay=False, path_type=Path)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
@@ -224,12 +223,7 @@ def shared_url(url: str | None) -> str:
 
 
 def client(url: str | None, *, must_exist: bool = False) -> Client:
-    """Open a broker.
-
-    Args:
-        url: As given by `--url`.
-        must_exist: Refuse a SQLite file that is not there instead of making it.
-    """
+    """Open a broker. With `must_exist`, a missing SQLite file is refused instead of created."""
     from leveret import _core
 
     url = shared_url(url)
@@ -287,8 +281,7 @@ job_argument = click.argument("job", metavar="JOB", callback=job_ids)
 def refuse_blanks(*parameters: str) -> None:
     """Refuse empty values of the parameters that choose what a command changes. An unset variable gives one.
 
-    Args:
-        parameters: The names of the command's parameters. Those that it lacks are passed over.
+    Names that the command lacks are passed over.
     """
     context = click.get_current_context()
     for parameter in context.command.params:

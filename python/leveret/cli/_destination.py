@@ -25,10 +25,7 @@ _NAMED = 3
 def app_of(target: str | None, url: str | None, queue: str | None) -> App | None:
     """Return the app that may have the tasks. None if no app is named and there is no tasks.py here.
 
-    Args:
-        target: The value of --app.
-        url: The value of --url, which overrides the app's URL.
-        queue: The value of --queue. Together with `url` it says all that is needed, so tasks.py does not count.
+    --url overrides the app's URL. Together with --queue it says all that is needed, so tasks.py does not count.
     """
     named = target or (None if url and queue else default_app())
     if named is None:

@@ -85,10 +85,7 @@ def version_of(text: str) -> tuple[int, int]:
 def policies(queues: Sequence[str], version: tuple[int, int], longest_job: float | None) -> list[Policy]:
     """Return what a broker of that version should have.
 
-    Args:
-        queues: The work queues.
-        version: Major and minor.
-        longest_job: Seconds after which a message is taken back from a worker that has not ended its jobs. None: any.
+    After `longest_job` seconds a message is taken back from a worker that has not ended its jobs. None: any time.
     """
     spread: dict[str, Any] = {"queue-leader-locator": "balanced"}
     held: dict[str, Any] = {}
@@ -200,13 +197,7 @@ class Management:
     """The broker's management plugin, which shows and makes policies over HTTP."""
 
     def __init__(self, url: str, address: str | None, timeout: float = _TIMEOUT) -> None:
-        """Use the url's user.
-
-        Args:
-            url: The broker's.
-            address: http://HOST:PORT. None: the url's first host, port 15672, or 15671 for amqps.
-            timeout: Seconds that an answer may take.
-        """
+        """Use the URL's user. The default `address` is the URL's first host, with port 15672, or 15671 for amqps."""
         self._timeout = timeout
         server = servers_of(url)[0]
         host = f"[{server.host}]" if ":" in server.host else server.host

@@ -44,12 +44,7 @@ _log = logging.getLogger("leveret.reload")
 def supervise(context: click.Context, folders: Sequence[str], *, grace: float, log_level: str, log_format: str) -> int:
     """Run the worker until SIGTERM or Ctrl-C, again and again; returns the exit code of the last one.
 
-    Args:
-        context: Of the command, whose arguments the worker gets.
-        folders: As `--reload-dir` names them.
-        grace: What the worker gives running jobs at a stop, in seconds.
-        log_level: Of the command.
-        log_format: Of the command.
+    The worker gets the command's arguments. `folders` are those of `--reload-dir`.
 
     Raises:
         ValueError: If there is nothing to watch, or no package to watch with.

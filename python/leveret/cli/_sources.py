@@ -59,11 +59,7 @@ def _seen(path: Path, folder: Path) -> bool:
 
 
 def sources(targets: Sequence[str], folders: Sequence[str]) -> Sources:
-    """Return what a worker's sources are.
-
-    Args:
-        targets: Apps (`module:name`) and plugins (files).
-        folders: Folders to watch instead of those that the apps are imported from.
+    """Return the sources of apps and plugins. `folders` replace those that the apps are imported from.
 
     Raises:
         ValueError: For an app, a plugin or a folder that is not there.
@@ -93,11 +89,7 @@ class Watcher:
     """Collects changes of sources on threads of its own, from the beginning of a `with` block to its end."""
 
     def __init__(self, watched: Sources, wake: Callable[[], None]) -> None:
-        """Prepare.
-
-        Args:
-            watched: What counts.
-            wake: Called from another thread when there is something to `take`.
+        """Prepare. Another thread calls `wake` when there is something to `take`.
 
         Raises:
             ValueError: If the package that watches is not installed.

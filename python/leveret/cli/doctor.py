@@ -72,7 +72,6 @@ class Checks:
     """The checks and their findings."""
 
     def __init__(self) -> None:
-        """Begin with nothing."""
         self.found: list[dict[str, str]] = []
 
     def add(self, check: str, status: str, detail: str) -> None:

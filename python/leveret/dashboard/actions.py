@@ -49,7 +49,6 @@ class Actions:
     """Makes changes. Any thread may use it."""
 
     def __init__(self, broker: Broker, hiding: Hiding, scrubber: Scrubber) -> None:
-        """Make it."""
         self._scrubber = scrubber
         self._broker = broker
         self._hiding = hiding

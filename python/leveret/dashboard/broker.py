@@ -35,12 +35,7 @@ class Broker:
     """Asks the broker of an app. Any thread may use it."""
 
     def __init__(self, app: App, patience: float = 5.0) -> None:
-        """Make it. It connects at the first question.
-
-        Args:
-            app: The app whose connection is used.
-            patience: Seconds that a question may take.
-        """
+        """Make it. It connects at the first question, and a question may take `patience` seconds."""
         self.app = app
         self._connection = connection_of(app)
         self._patience = patience

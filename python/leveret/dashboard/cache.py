@@ -28,11 +28,7 @@ class Shared(Generic[T]):
     """One cached answer. Failures are cached too, so that a broker in trouble is not asked more often."""
 
     def __init__(self, read: Callable[[], T]) -> None:
-        """Make it.
-
-        Args:
-            read: Computes the answer.
-        """
+        """Take the function that computes the answer."""
         self._read = read
         self._lock = threading.Lock()
         self._until = 0.0
@@ -72,7 +68,6 @@ class SharedAnswers(Generic[T]):
     """Answers to different questions."""
 
     def __init__(self) -> None:
-        """Make it."""
         self._lock = threading.Lock()
         self._answers: OrderedDict[Hashable, Shared[T]] = OrderedDict()
 

@@ -49,7 +49,6 @@ class Data:
     """Answers questions. Any thread may use it."""
 
     def __init__(self, broker: Broker, watch: Watch, history: History, hiding: Hiding) -> None:
-        """Make it."""
         self._broker = broker
         self._watch = watch
         self._history = history

@@ -14,7 +14,6 @@ class Refused(Exception):  # noqa: N818 - it is an answer
     """Ends a request with a status and a sentence."""
 
     def __init__(self, status: int, text: str) -> None:
-        """Make it."""
         super().__init__(text)
         self.status = status
         self.asking: Thread | None = None

@@ -173,10 +173,7 @@ class History:
     """The file. Any thread may use it."""
 
     def __init__(self, path: Path | None) -> None:
-        """Open it, and create it if necessary.
-
-        Args:
-            path: The file; None keeps everything in memory.
+        """Open the file, and create it if necessary. Without a path, everything stays in memory.
 
         Raises:
             ValueError: If it cannot be opened, or is another program's.
@@ -232,13 +229,7 @@ class History:
     # ---- writing ----
 
     def add(self, workers: Iterable[WorkerReport], waiting: int, now: int) -> None:
-        """Note what workers have done since their last reports.
-
-        Args:
-            workers: Their reports.
-            waiting: How many jobs wait in all queues.
-            now: The time in milliseconds since 1970.
-        """
+        """Note what workers have done since their last reports, and how many jobs wait. `now` is in ms since 1970."""
         with self._lock, self._transaction():
             for worker in workers:
                 if worker.measures:

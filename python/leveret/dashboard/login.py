@@ -34,13 +34,7 @@ class Login:
     """Lets in one user with a password. Sessions are in memory, so a restart ends them."""
 
     def __init__(self, user: str, password: str, cookie: str) -> None:
-        """Make it.
-
-        Args:
-            user: The name.
-            password: The password.
-            cookie: The name of the cookie. Browsers send those of a host to all its ports.
-        """
+        """Make it. `cookie` is a name: browsers send the cookies of a host to all its ports."""
         self._key = secrets.token_bytes(32)
         self._right = self._digest(user, password)
         self._cookie = cookie
@@ -120,9 +114,7 @@ def _sender(environ: WSGIEnvironment) -> str:
 def by_proxy(header: str, proxies: Iterable[str]) -> Callable[[WSGIEnvironment], str | None]:
     """Return a function that takes the user's name from a header that a proxy sets.
 
-    Args:
-        header: Its name: X-Forwarded-User.
-        proxies: The addresses of the proxies. Requests from other addresses are refused: they could forge the header.
+    Requests from other addresses than those of `proxies` are refused: they could forge the header.
     """
     name = f"HTTP_{header.upper().replace('-', '_')}"
     trusted = frozenset(proxies)

@@ -50,7 +50,6 @@ class Watch:
     """Reads the broker on demand, and collects the history from `start` to `stop`."""
 
     def __init__(self, broker: Broker, history: History, scrubber: Scrubber) -> None:
-        """Prepare."""
         self._scrubber = scrubber
         self._broker = broker
         self._history = history

@@ -40,7 +40,6 @@ class Rates:
     """Compares samples. One thread at a time may use it."""
 
     def __init__(self) -> None:
-        """Start without any sample."""
         self._looks: deque[_Look] = deque()
 
     def add(self, workers: Sequence[WorkerReport], queues: Sequence[QueueStats], now: int) -> PerSecond:

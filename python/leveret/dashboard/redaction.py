@@ -50,12 +50,7 @@ class Hiding:
     """Knows which names are hidden. Upper and lower case are the same."""
 
     def __init__(self, names: Iterable[str], app: AnyApp) -> None:
-        """Make it.
-
-        Args:
-            names: The names of arguments, of fields in them, and of headers.
-            app: Knows the names of the arguments that jobs have by position.
-        """
+        """Hide arguments, fields in them and headers of these names. The app knows those of positional arguments."""
         self._names = frozenset(name.strip().casefold() for name in names if name.strip())
         self.app = app
 
@@ -247,9 +242,7 @@ def _only_types(name: str, value: Any) -> Any:
 def _inside(value: Any, change: Callable[[str, Any], Any]) -> Any:
     """Return an object or an array with its values changed, and anything else as it is.
 
-    Args:
-        value: Read from JSON.
-        change: Gets a value, and before it its name in the object; empty in an array.
+    `change` gets a value, and before it its name in the object; empty in an array.
     """
     if _is(value, dict):
         return {name: change(name, inner) for name, inner in value.items()}

@@ -26,7 +26,6 @@ class Scrubber:
     """Follows the erasures at a broker. Any thread may use it."""
 
     def __init__(self, broker: Broker, history: History) -> None:
-        """Make it."""
         self._broker = broker
         self._history = history
         self._lock = threading.Lock()

@@ -67,10 +67,7 @@ class Hosts:
     """
 
     def __init__(self, allowed: Iterable[str]) -> None:
-        """Make it.
-
-        Args:
-            allowed: Names of hosts, without ports.
+        """Take names of hosts, without ports.
 
         Raises:
             ValueError: For one that is not a name.

@@ -92,12 +92,7 @@ def by_name(bursts: Iterable[Iterable[Burst]]) -> dict[str, Burst]:
 
 
 def pack(sending: Iterable[Sending], noted: Mapping[str, Burst]) -> list[Packet]:
-    """Put jobs into messages.
-
-    Args:
-        sending: The jobs.
-        noted: The messages that another leader was about to send, or this one, by the names of their schedules.
-    """
+    """Put jobs into messages. `noted` has those that this leader or another was about to send, by schedule."""
     packets: list[Packet] = []
     together: dict[tuple[str, int, _Route], list[Sending]] = {}
     for each in sending:

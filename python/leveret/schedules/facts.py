@@ -30,7 +30,6 @@ class Facts:
     """The facts whose names have some prefixes, as they were last read or written."""
 
     def __init__(self, *prefixes: str) -> None:
-        """Start without any."""
         self._prefixes = prefixes
         self._revision = 0
         self._all_at = 0.0

@@ -23,7 +23,6 @@ class LateSchedules:
     """Tells how late schedules are. It reads only what has changed since the last call. For one thread at a time."""
 
     def __init__(self, client: Client) -> None:
-        """Make it for the broker of a client."""
         self.client = client
         self.known = Known()
         """The schedules, as of the last call."""

@@ -46,12 +46,7 @@ class Keeper:
     """Keeps the schedules of some apps, on the thread that calls `run`."""
 
     def __init__(self, apps: Sequence[AnyApp], client: Client, context: Context | None = None) -> None:
-        """Read what the apps declare.
-
-        Args:
-            apps: The apps.
-            client: The connection.
-            context: The context variables of the apps' lifespans, if this process has entered them.
+        """Read what the apps declare. `context` is that of their lifespans, if this process has entered them.
 
         Raises:
             TypeError, ValueError: If a schedule is invalid.

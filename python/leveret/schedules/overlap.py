@@ -50,7 +50,6 @@ class LastJobs:
     """What a process knows of the last jobs of its schedules."""
 
     def __init__(self) -> None:
-        """Start without any."""
         self.lost = 0
         """The jobs that were sent before that time may be lost, or their results."""
         self._began = 0

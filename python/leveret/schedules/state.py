@@ -171,7 +171,6 @@ class Known:
     """The parsed facts about schedules."""
 
     def __init__(self) -> None:
-        """Start without any facts."""
         self.groups: dict[str, Group] = {}
         """Those of code and of tables."""
         self.added: dict[str, Group] = {}

@@ -119,10 +119,7 @@ class Table:
     def look(self, facts: Facts, now: int, *, was_read: bool) -> list[Change]:
         """Read the table again after a few seconds, and return the changes that the stored rows need.
 
-        Args:
-            facts: What is stored.
-            now: The time.
-            was_read: Whether another worker has read the table lately.
+        `was_read` says whether another worker has read the table lately.
         """
         if self._trusts_stored is None:
             self._trusts_stored, self._worked = was_read, time.monotonic()

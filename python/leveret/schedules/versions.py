@@ -39,7 +39,6 @@ class Versions:
     """The stored versions, and what this process has heard of their workers."""
 
     def __init__(self) -> None:
-        """Start without any."""
         self.heads: dict[str, Head] = {}
         self.own: set[str] = set()
         """The versions that this process keeps alive."""
