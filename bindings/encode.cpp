@@ -2,7 +2,6 @@
 
 #include <nanobind/stl/string.h>
 
-#include <array>
 #include <charconv>
 #include <cmath>
 #include <leveret/base64.hpp>
@@ -16,27 +15,11 @@
 namespace leveret::bindings {
 namespace {
 
-/// For each byte: 0 if a JSON string can contain it unchanged, and otherwise the letter behind the backslash ('u':
-/// \u00XX).
-constexpr std::array<char, 256> make_escapes() {
-  std::array<char, 256> escapes{};
-  for (std::size_t i = 0; i < 0x20; ++i) escapes[i] = 'u';
-  escapes['\b'] = 'b';
-  escapes['\t'] = 't';
-  escapes['\n'] = 'n';
-  escapes['\f'] = 'f';
-  escapes['\r'] = 'r';
-  escapes['"'] = '"';
-  escapes['\\'] = '\\';
-  return escapes;
-}
-constexpr std::array<char, 256> kEscapes = make_escapes();
-
 [[gnu::always_inline]] inline char* put_escaped(char* to, std::string_view text) {
   constexpr const char* kHex = "0123456789abcdef";
   for (const char c : text) {
     const auto byte = static_cast<unsigned char>(c);
-    const char escape = kEscapes[byte];
+    const char escape = core::json::kEscapeOf[byte];
     if (escape == 0) {
       *to++ = c;
       continue;

@@ -388,11 +388,7 @@ bool line_codec::state::read_members(const tape& nodes, profile_walk& walk) {
 }
 
 bool line_codec::state::bad(field f, const char* expected, refused_line& why) const {
-  std::string text = "the field \"";
-  text += kFieldNames[f];
-  text += "\" must be ";
-  text += expected;
-  return refuse(why, refusal::bad_field, std::move(text));
+  return refuse(why, refusal::bad_field, "the field \"" + std::string(kFieldNames[f]) + "\" must be " + expected);
 }
 
 bool line_codec::state::read_job(const tape& nodes, decoded_job& out, refused_line& why) {
@@ -445,10 +441,9 @@ bool line_codec::state::read_rare_fields(const tape& nodes, decoded_job& out, re
   }
   for (const field f : {kKey, kThen}) {
     if (!has(f)) continue;
-    std::string text = "the field \"";
-    text += kFieldNames[f];
-    text += "\" is reserved and this worker does not implement it; leave it out or use a newer worker";
-    return refuse(why, refusal::unsupported_field, std::move(text));
+    return refuse(why, refusal::unsupported_field,
+                  "the field \"" + std::string(kFieldNames[f]) +
+                      "\" is reserved and this worker does not implement it; leave it out or use a newer worker");
   }
   if (has(kId)) {
     if (nodes.type(values[kId]) != '"') return bad(kId, "a string of 1 to 255 bytes", why);

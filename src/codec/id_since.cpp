@@ -1,9 +1,10 @@
 #include "codec/id_since.hpp"
 
-#include <charconv>
 #include <unordered_map>
 #include <utility>
 
+#include "base/text.hpp"
+#include "codec/record_lines.hpp"
 #include "codec/scanner.hpp"
 #include "message/ids.hpp"
 
@@ -13,11 +14,7 @@ namespace {
 constexpr std::string_view kSinceField = R"(,"id_since":)";
 
 /// 0 unless all of `digits` is an integer.
-unix_ms time_in(std::string_view digits) noexcept {
-  unix_ms time = 0;
-  const auto read = std::from_chars(digits.data(), digits.data() + digits.size(), time);
-  return read.ptr == digits.data() + digits.size() ? time : 0;
-}
+unix_ms time_in(std::string_view digits) noexcept { return parse_number<unix_ms>(digits).value_or(0); }
 
 void append_since(std::string& object, unix_ms time) {
   const std::size_t end = object.rfind('}');
@@ -36,10 +33,7 @@ unix_ms time_of_replay(std::string_view data) {
 
 unix_ms id_since(std::string_view line) {
   if (line.find(R"("id_since")") == std::string_view::npos) return 0;  // much faster than the scanner
-  for (json::member_scanner members(line); members.next();) {
-    if (members.key() == "id_since") return time_in(members.raw_value());
-  }
-  return 0;
+  return time_in(member_of(line, "id_since"));
 }
 
 void set_id_since(std::string& line, unix_ms time) {
@@ -59,19 +53,13 @@ void set_id_since(std::string& line, unix_ms time) {
 
 unix_ms first_since(std::string_view job_id, std::string_view line) {
   if (is_unique_id(job_id.substr(0, job_id.rfind('/')))) return 0;
-  for (json::member_scanner members(line); members.next();) {
-    if (members.key() == "first_since") return time_in(members.raw_value());
-  }
-  return id_since(line);
+  const std::string_view first = member_of(line, "first_since");
+  return first.empty() ? id_since(line) : time_in(first);
 }
 
 void renew_id_since(std::string_view job_id, std::string& line, unix_ms time) {
-  bool is_job = false;
-  bool has_first = is_unique_id(job_id.substr(0, job_id.rfind('/')));
-  for (json::member_scanner members(line); members.next();) {
-    is_job = is_job || members.key() == "task";
-    has_first = has_first || members.key() == "first_since";
-  }
+  const bool is_job = !member_of(line, "task").empty();
+  const bool has_first = is_unique_id(job_id.substr(0, job_id.rfind('/'))) || !member_of(line, "first_since").empty();
   if (is_job && !has_first) line.insert(line.rfind('}'), R"(,"first_since":)" + std::to_string(id_since(line)));
   set_id_since(line, time);
 }

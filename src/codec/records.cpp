@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <array>
 #include <charconv>
+#include <cstdio>
 #include <leveret/base64.hpp>
 #include <utility>
 #ifdef __SSE2__
@@ -69,17 +70,6 @@ constexpr civil civil_from_days(std::int64_t days) noexcept {
           day_of_year - (153 * shifted + 2) / 5 + 1};
 }
 
-void append_padded(std::string& out, std::int64_t value, int width) {
-  char digits[20];
-  int at = 0;
-  do {
-    digits[at++] = static_cast<char>('0' + value % 10);
-    value /= 10;
-  } while (value != 0);
-  for (int i = at; i < width; ++i) out.push_back('0');
-  while (at > 0) out.push_back(digits[--at]);
-}
-
 /// RFC 3339 in UTC with milliseconds, in quotes. Times outside the years 0 to 9999, which RFC 3339 does not have, are
 /// clamped.
 void append_time(std::string& out, unix_ms time) {
@@ -94,30 +84,28 @@ void append_time(std::string& out, unix_ms time) {
     --days;
   }
   const civil date = civil_from_days(days);
-  out.push_back('"');
-  append_padded(out, date.year, 4);
-  out.push_back('-');
-  append_padded(out, date.month, 2);
-  out.push_back('-');
-  append_padded(out, date.day, 2);
-  out.push_back('T');
-  append_padded(out, rest / 3'600'000, 2);
-  out.push_back(':');
-  append_padded(out, rest / 60'000 % 60, 2);
-  out.push_back(':');
-  append_padded(out, rest / 1000 % 60, 2);
-  out.push_back('.');
-  append_padded(out, rest % 1000, 3);
-  out.append("Z\"");
+  const auto ms = static_cast<unsigned>(rest);
+  char text[64];
+  std::snprintf(text, sizeof text, R"("%04u-%02u-%02uT%02u:%02u:%02u.%03uZ")", static_cast<unsigned>(date.year),
+                date.month, date.day, ms / 3'600'000, ms / 60'000 % 60, ms / 1000 % 60, ms % 1000);
+  out.append(text);
+}
+
+void append_member(std::string& out, std::string_view name, std::string_view text) {
+  out.append(",\"").append(name).append("\":");
+  json::append_string_lossy(out, text);
+}
+
+void begin_result(std::string& chunk, std::uint32_t line) {
+  chunk.append(R"({"line":)");
+  json::append_unsigned(chunk, line);
 }
 
 void append_attempt(std::string& out, const failed_attempt& attempt, std::size_t error_bytes) {
   out.append("{\"time\":");
   append_time(out, attempt.time);
-  out.append(",\"worker\":");
-  json::append_string_lossy(out, attempt.worker);
-  out.append(",\"error\":");
-  json::append_string_lossy(out, cut(attempt.error, error_bytes));
+  append_member(out, "worker", attempt.worker);
+  append_member(out, "error", cut(attempt.error, error_bytes));
   out.push_back('}');
 }
 
@@ -348,14 +336,10 @@ std::string dead_record(std::string_view id, std::string_view task, std::string_
   out.reserve(line.size() + line.size() / 4 + 256 + error.size());
   out.append("{\"id\":");
   json::append_string_lossy(out, id);
-  out.append(",\"task\":");
-  json::append_string_lossy(out, task);
-  out.append(",\"queue\":");
-  json::append_string_lossy(out, queue);
-  out.append(",\"reason\":");
-  json::append_string_lossy(out, reason);
-  out.append(",\"error\":");
-  json::append_string_lossy(out, error);
+  append_member(out, "task", task);
+  append_member(out, "queue", queue);
+  append_member(out, "reason", reason);
+  append_member(out, "error", error);
   out.append(",\"attempts\":");
   append_errors(out, elements_of(errors), kKeptErrors - (last != nullptr ? 1 : 0), last, std::string_view::npos);
   if (utf8) {
@@ -375,8 +359,7 @@ namespace {
 
 void add_to_record(std::string& record, std::string_view name, std::string_view value) {
   record.pop_back();
-  record.append(",\"").append(name).append("\":");
-  json::append_string_lossy(record, value);
+  append_member(record, name, value);
   record.push_back('}');
 }
 
@@ -449,8 +432,7 @@ void append_results(std::string& chunk, std::uint32_t line, std::string_view jso
     append_result(chunk, line, json);
     return;
   }
-  chunk.append(R"({"line":)");
-  json::append_unsigned(chunk, line);
+  begin_result(chunk, line);
   chunk.append(R"(,"results":[)");
   chunk.append(json);
   chunk.append("]}\n");
@@ -461,8 +443,7 @@ void append_nothings(std::string& chunk, std::uint32_t line, std::size_t count) 
     append_result(chunk, line, {});
     return;
   }
-  chunk.append(R"({"line":)");
-  json::append_unsigned(chunk, line);
+  begin_result(chunk, line);
   chunk.append(R"(,"count":)");
   json::append_unsigned(chunk, count);
   chunk.append(R"(,"result":null})"
@@ -471,24 +452,20 @@ void append_nothings(std::string& chunk, std::uint32_t line, std::size_t count) 
 
 void append_dead_result(std::string& chunk, std::uint32_t line, std::string_view reason, std::string_view error,
                         std::uint32_t attempts) {
-  chunk.append(R"({"line":)");
-  json::append_unsigned(chunk, line);
+  begin_result(chunk, line);
   chunk.append(R"(,"state":"dead","reason":)");
   json::append_string_lossy(chunk, reason);
-  chunk.append(",\"error\":");
-  json::append_string_lossy(chunk, error);
+  append_member(chunk, "error", error);
   chunk.append(",\"attempts\":");
   json::append_unsigned(chunk, attempts);
   chunk.append("}\n");
 }
 
 void append_expired_result(std::string& chunk, std::uint32_t line, std::string_view error, std::uint32_t attempts) {
-  chunk.append(R"({"line":)");
-  json::append_unsigned(chunk, line);
+  begin_result(chunk, line);
   chunk.append(R"(,"state":"expired")");
   if (attempts > 0) {
-    chunk.append(",\"error\":");
-    json::append_string_lossy(chunk, error);
+    append_member(chunk, "error", error);
     chunk.append(",\"attempts\":");
     json::append_unsigned(chunk, attempts);
   }
@@ -496,15 +473,13 @@ void append_expired_result(std::string& chunk, std::uint32_t line, std::string_v
 }
 
 void append_cancelled_result(std::string& chunk, std::uint32_t line) {
-  chunk.append(R"({"line":)");
-  json::append_unsigned(chunk, line);
+  begin_result(chunk, line);
   chunk.append(R"(,"state":"cancelled"})"
                "\n");
 }
 
 void append_replayed_result(std::string& chunk, std::uint32_t line, std::string_view message_id) {
-  chunk.append(R"({"line":)");
-  json::append_unsigned(chunk, line);
+  begin_result(chunk, line);
   chunk.append(R"(,"count":0,"state":"replayed","message":)");
   json::append_string_lossy(chunk, message_id);
   chunk.append("}\n");
@@ -514,13 +489,8 @@ namespace {
 
 /// Null means the same as a missing field. A foreign object has no fields of the contract.
 void drop_expiry(std::string& line) {
-  bool foreign = true;
-  std::string_view expiry;
-  for (json::member_scanner members(line); members.next();) {
-    if (members.key() == "task") foreign = false;
-    if (members.key() == "expires_at") expiry = members.raw_value();
-  }
-  if (foreign || expiry.empty()) return;
+  const std::string_view expiry = member_of(line, "expires_at");
+  if (expiry.empty() || member_of(line, "task").empty()) return;
   line.replace(static_cast<std::size_t>(expiry.data() - line.data()), expiry.size(), "null");
 }
 

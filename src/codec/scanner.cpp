@@ -1,7 +1,6 @@
 #include "codec/scanner.hpp"
 
 #include <algorithm>
-#include <array>
 #include <charconv>
 
 namespace leveret::core::json {
@@ -10,13 +9,6 @@ namespace {
 
 constexpr bool is_space(char c) noexcept { return c == ' ' || c == '\t' || c == '\n' || c == '\r'; }
 constexpr bool is_digit(char c) noexcept { return c >= '0' && c <= '9'; }
-
-constexpr int hex_digit(char c) noexcept {
-  if (c >= '0' && c <= '9') return c - '0';
-  if (c >= 'a' && c <= 'f') return c - 'a' + 10;
-  if (c >= 'A' && c <= 'F') return c - 'A' + 10;
-  return -1;
-}
 
 void append_utf8(std::string& out, std::uint32_t code) {
   const auto put = [&out](std::uint32_t byte) { out.push_back(static_cast<char>(static_cast<unsigned char>(byte))); };
@@ -72,6 +64,12 @@ class reader {
 
  private:
   [[nodiscard]] char peek() const noexcept { return at_ < text_.size() ? text_[at_] : '\0'; }
+  bool take(char expected) noexcept {
+    if (peek() != expected) return false;
+    ++at_;
+    return true;
+  }
+
   bool fail(const char* what) noexcept {
     if (syntax_.code == refusal::none) syntax_ = {refusal::not_json, at_, what};
     return false;
@@ -84,9 +82,8 @@ class reader {
     if (at_ >= text_.size()) return fail("a value is missing");
     switch (text_[at_]) {
       case '{':
-        return object();
       case '[':
-        return array();
+        return container();
       case '"':
         return string(nullptr);
       case 't':
@@ -106,65 +103,49 @@ class reader {
     return true;
   }
 
-  bool object() noexcept {
-    const nested level(*this);
-    if (depth_ > kMaxDepth) return fail("nested too deep");
-    ++at_;
+  bool container() noexcept {
+    if (depth_ == kMaxDepth) return fail("nested too deep");
+    const char bracket = text_[at_++];
     skip_space();
-    if (peek() == '}') {
-      ++at_;
-      return true;
-    }
+    ++depth_;
+    const bool good = bracket == '{' ? object() : array();
+    --depth_;
+    return good;
+  }
+
+  bool object() noexcept {
+    if (take('}')) return true;
     for (;;) {
       skip_space();
       if (peek() != '"') return fail("a key is missing");
       if (!string(nullptr)) return false;
       skip_space();
-      if (peek() != ':') return fail("a colon is missing");
-      ++at_;
+      if (!take(':')) return fail("a colon is missing");
       skip_space();
       if (!value()) return false;
       skip_space();
-      if (peek() == '}') {
-        ++at_;
-        return true;
-      }
-      if (peek() != ',') return fail("a comma or } is missing");
-      ++at_;
+      if (take('}')) return true;
+      if (!take(',')) return fail("a comma or } is missing");
     }
   }
 
   bool array() noexcept {
-    const nested level(*this);
-    if (depth_ > kMaxDepth) return fail("nested too deep");
-    ++at_;
-    skip_space();
-    if (peek() == ']') {
-      ++at_;
-      return true;
-    }
+    if (take(']')) return true;
     for (;;) {
       skip_space();
       if (!value()) return false;
       skip_space();
-      if (peek() == ']') {
-        ++at_;
-        return true;
-      }
-      if (peek() != ',') return fail("a comma or ] is missing");
-      ++at_;
+      if (take(']')) return true;
+      if (!take(',')) return fail("a comma or ] is missing");
     }
   }
 
   /// Reads the four hexadecimal digits behind `\u`. at_ is at the `u`.
   bool code_unit(std::uint32_t& out) noexcept {
     if (text_.size() - at_ < 5) return fail("\\u needs four hexadecimal digits");
-    out = 0;
-    for (std::size_t i = 1; i <= 4; ++i) {
-      const int digit = hex_digit(text_[at_ + i]);
-      if (digit < 0) return fail("\\u needs four hexadecimal digits");
-      out = out << 4 | static_cast<std::uint32_t>(digit);
-    }
+    const char* const digits = text_.data() + at_ + 1;
+    if (std::from_chars(digits, digits + 4, out, 16).ptr != digits + 4)
+      return fail("\\u needs four hexadecimal digits");
     at_ += 5;
     return true;
   }
@@ -176,12 +157,8 @@ class reader {
       if (out != nullptr) out->append(text_.substr(at_, run - at_));
       at_ = run;
       if (at_ == text_.size()) return fail("a string has no end");
-      if (text_[at_] == '"') {
-        ++at_;
-        return true;
-      }
-      if (text_[at_] != '\\') return fail("a control character in a string must be escaped");
-      ++at_;
+      if (take('"')) return true;
+      if (!take('\\')) return fail("a control character in a string must be escaped");
       if (at_ == text_.size()) return fail("a string has no end");
       if (text_[at_] == 'u') {
         std::uint32_t code = 0;
@@ -215,15 +192,13 @@ class reader {
     while (is_digit(peek())) ++at_;
     if (text_[digits] == '0' && at_ - digits > 1) return fail("a number begins with a superfluous 0");
     bool integer = true;
-    if (peek() == '.') {
+    if (take('.')) {
       integer = false;
-      ++at_;
       if (!is_digit(peek())) return fail("a digit is missing");
       while (is_digit(peek())) ++at_;
     }
-    if (peek() == 'e' || peek() == 'E') {
+    if (take('e') || take('E')) {
       integer = false;
-      ++at_;
       if (peek() == '+' || peek() == '-') ++at_;
       if (!is_digit(peek())) return fail("a digit is missing");
       while (is_digit(peek())) ++at_;
@@ -275,14 +250,6 @@ class reader {
     return power + (negative ? -exponent : exponent) >= 0;
   }
 
-  struct nested {
-    explicit nested(reader& owner) noexcept : owner_(owner) { ++owner_.depth_; }
-    ~nested() { --owner_.depth_; }
-    nested(const nested&) = delete;
-    nested& operator=(const nested&) = delete;
-    reader& owner_;
-  };
-
   std::string_view text_;
   std::size_t at_ = 0;
   std::size_t depth_ = 0;  // limits the recursion for any text
@@ -313,21 +280,6 @@ std::size_t utf8_length(std::string_view bytes) noexcept {
   }
   return 0;
 }
-
-/// 0: the character itself; 'u': \u00xx; otherwise the letter behind the backslash.
-constexpr std::array<char, 256> make_escapes() {
-  std::array<char, 256> table{};
-  for (std::size_t i = 0; i < 0x20; ++i) table[i] = 'u';
-  table['\b'] = 'b';
-  table['\f'] = 'f';
-  table['\n'] = 'n';
-  table['\r'] = 'r';
-  table['\t'] = 't';
-  table['"'] = '"';
-  table['\\'] = '\\';
-  return table;
-}
-constexpr std::array<char, 256> kEscapeOf = make_escapes();
 
 void append_escaped(std::string& out, std::string_view utf8) {
   std::size_t done = 0;

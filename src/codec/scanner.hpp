@@ -3,6 +3,7 @@
 /// not on the hot path (see decode.cpp).
 #pragma once
 
+#include <array>
 #include <cstddef>
 #include <string>
 #include <string_view>
@@ -90,6 +91,21 @@ void append_compact(std::string& out, std::string_view text);
   }
   return at;
 }
+
+/// For each byte: 0 if a string can contain it unchanged, or else the letter behind the backslash ('u': \u00xx).
+constexpr std::array<char, 256> make_escapes() {
+  std::array<char, 256> table{};
+  for (std::size_t i = 0; i < 0x20; ++i) table[i] = 'u';
+  table['\b'] = 'b';
+  table['\f'] = 'f';
+  table['\n'] = 'n';
+  table['\r'] = 'r';
+  table['\t'] = 't';
+  table['"'] = '"';
+  table['\\'] = '\\';
+  return table;
+}
+inline constexpr std::array<char, 256> kEscapeOf = make_escapes();
 
 /// Appends a string literal with quotes. `utf8` must be valid.
 void append_string(std::string& out, std::string_view utf8);
