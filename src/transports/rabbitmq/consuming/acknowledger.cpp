@@ -41,9 +41,8 @@ void await_disk(operations& ops, const std::string& temporary, const std::functi
             [&op, remove](const call_result& r) { r.done() ? remove(op) : op.refuse(errc::refused, r); });
   };
   const auto declare = [temporary, purge](operation& op) {
-    declaration d = declaration::full(temporary, 0);
-    op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(),
-            [&op, purge](const call_result& r) { r.done() ? purge(op) : op.refuse(errc::refused, r); });
+    op.declare(declaration::full(temporary, 0),
+               [&op, purge](const call_result& r) { r.done() ? purge(op) : op.refuse(errc::refused, r); });
   };
   ops.run("wait for the broker's disk", declare, [then](const failure&) { then(); });
 }

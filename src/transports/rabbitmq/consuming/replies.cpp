@@ -72,17 +72,18 @@ void replies::declare(const std::string& name, done then) {
       "make a queue for results",
       [this, name, answer](operation& op) {
         const auto made = made_.find(name);
-        declaration d = declaration::full(name, (made != made_.end() ? made->second : kShortReply).count());
-        op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&op, answer](const call_result& r) {
-          if (!r.done() && r.code == AMQP_NOT_FOUND)
-            return op.refuse(errc::not_found, r, "start the server that has it");
-          if (!r.done()) {
-            op.refuse(errc::refused, r, "raise the limit, or send jobs whose results nobody needs with ignore_result");
-            return;
-          }
-          op.finish();
-          (*answer)({});
-        });
+        op.declare(declaration::full(name, (made != made_.end() ? made->second : kShortReply).count()),
+                   [&op, answer](const call_result& r) {
+                     if (!r.done() && r.code == AMQP_NOT_FOUND)
+                       return op.refuse(errc::not_found, r, "start the server that has it");
+                     if (!r.done()) {
+                       op.refuse(errc::refused, r,
+                                 "raise the limit, or send jobs whose results nobody needs with ignore_result");
+                       return;
+                     }
+                     op.finish();
+                     (*answer)({});
+                   });
       },
       [answer](failure why) { (*answer)(std::move(why)); });
 }

@@ -90,10 +90,8 @@ class dead_pass final : public channel_events, public std::enable_shared_from_th
   void cannot_read(operation& op, const call_result& why) {
     if (why.code != AMQP_NOT_FOUND) return op.refuse(errc::refused, why);
     op.fresh_channel();
-    declaration d = declaration::passive(queue_);
-    op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [this, &op](const call_result& r) {
-      r.done() ? finish(op) : op.refuse(r.code == AMQP_NOT_FOUND ? errc::not_found : errc::refused, r);
-    });
+    op.declare(declaration::passive(queue_),
+               [this, &op](const call_result& r) { r.done() ? finish(op) : op.refuse(error_of(r), r); });
   }
 
   void finish(operation& op) const {

@@ -91,9 +91,7 @@ std::vector<browse_entry> dead_jobs_in(const incoming& message, const std::strin
   std::vector<browse_entry> jobs;
   std::string_view rest = message.data.view();
   while (!rest.empty()) {
-    const std::size_t end = std::min(rest.find('\n'), rest.size());
-    const std::string_view record = rest.substr(0, end);
-    rest.remove_prefix(std::min(end + 1, rest.size()));
+    const std::string_view record = json::take_line(rest);
     if (record.empty()) continue;
     const std::string_view own = text_field(record, "queue");
     jobs.push_back({{}, id_of_record(record, codec), own.empty() ? queue : std::string(own), std::string(record)});

@@ -19,8 +19,7 @@ constexpr std::chrono::milliseconds kLongestCreationPause{200};
 constexpr std::chrono::seconds kCreationPatience{5};
 
 void look_for_creations(operation& op, std::chrono::milliseconds wait, const std::function<void(operation&)>& then) {
-  declaration d = declaration::lock(kCreating);
-  op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&op, wait, then](const call_result& r) {
+  op.declare(declaration::lock(kCreating), [&op, wait, then](const call_result& r) {
     if (counts_of(r).consumers == 0) return then(op);
     op.later(wait, [wait, then](operation& same) {
       look_for_creations(same, std::min(2 * wait, kLongestCreationPause), then);

@@ -213,8 +213,7 @@ void declare_dead(operation& op, const declaring& s, std::function<void(operatio
     next(op);
     return;
   }
-  declaration d = declaration::full(dead_queue(s->queue), 0);
-  op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&op, next = std::move(next)](const call_result& r) {
+  op.declare(declaration::full(dead_queue(s->queue), 0), [&op, next = std::move(next)](const call_result& r) {
     if (!is_there(r)) {
       op.refuse(errc::refused, r, "the user of the url needs permission to configure queues");
       return;
@@ -228,8 +227,7 @@ void create_queue(operation& op, const declaring& s) {
   s->runs = false;
   declare_dead(op, s, [s](operation& same) {
     const auto declare = [&same, s](operation::step then) {
-      declaration d = declaration::full(s->queue, s->options.reply_expires_ms);
-      same.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), std::move(then));
+      same.declare(declaration::full(s->queue, s->options.reply_expires_ms), std::move(then));
     };
     const auto on_answer = [&same, s](const call_result& r) {
       if (r.done()) {
@@ -274,19 +272,14 @@ void look_for_classic(operation& op, const declaring& s) {
 // The queue exists. Compares it with Leveret's declaration: the broker closes the channel if they differ, and changes
 // nothing.
 void compare_queue(operation& op, const declaring& s) {
-  declaration d = declaration::full(s->queue, s->options.reply_expires_ms);
-  op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&op, s](const call_result& r) {
+  op.declare(declaration::full(s->queue, s->options.reply_expires_ms), [&op, s](const call_result& r) {
     if (r.done()) {
       declare_dead(op, s, [s](operation& same) { declare_done(same, s); });
       return;
     }
     s->found.ours = false;
-    if (r.code == AMQP_NOT_FOUND) {  // deleted in the meantime
-      op.fresh_channel();
-      create_queue(op, s);
-      return;
-    }
     op.fresh_channel();
+    if (r.code == AMQP_NOT_FOUND) return create_queue(op, s);  // deleted in the meantime
     look_for_classic(op, s);
   });
 }
@@ -300,8 +293,7 @@ void declare_queue(operations& ops, const std::string& queue, const declare_opti
       std::string(options.create ? "declare" : "consume") + " queue \"" + queue + "\"",
       [s](operation& op) {
         s->found = {};
-        declaration d = declaration::passive(s->queue);
-        op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&op, s](const call_result& r) {
+        op.declare(declaration::passive(s->queue), [&op, s](const call_result& r) {
           if (r.done()) {
             s->runs = s->options.has_run || counts_of(r).any();
             compare_queue(op, s);
@@ -345,10 +337,7 @@ void purge(operation& op, const std::string& queue, std::function<void(std::uint
   amqp_queue_purge_t method{};
   method.queue = as_bytes(queue);
   op.call(AMQP_QUEUE_PURGE_METHOD, &method, [&op, then = std::move(then)](const call_result& r) {
-    if (!r.done()) {
-      op.refuse(r.code == AMQP_NOT_FOUND ? errc::not_found : errc::refused, r);
-      return;
-    }
+    if (!r.done()) return op.refuse(error_of(r), r);
     const std::uint64_t count = static_cast<const amqp_queue_purge_ok_t*>(r.method->decoded)->message_count;
     op.finish();
     then(count);
@@ -366,21 +355,15 @@ void count_queue(operations& ops, const std::string& queue, std::function<void(q
         *stats = {};
         stats->queue = queue;
         op.count(queue, [&op, queue, stats, answer](const call_result& r, const queue_counts& found) {
-          if (!r.done()) {
-            op.refuse(r.code == AMQP_NOT_FOUND ? errc::not_found : errc::refused, r);
-            return;
-          }
+          if (!r.done()) return op.refuse(error_of(r), r);
           stats->ready = found.messages;
           stats->consumers = found.consumers;
-          if (is_dead_queue(queue)) {
-            op.finish();
-            (*answer)(*stats, {});
-            return;
-          }
-          count_dead(op, dead_queue(queue), stats, [stats, answer](operation& same) {
+          const auto done = [stats, answer](operation& same) {
             same.finish();
             (*answer)(*stats, {});
-          });
+          };
+          if (is_dead_queue(queue)) return done(op);
+          count_dead(op, dead_queue(queue), stats, done);
         });
       },
       [answer](failure why) { (*answer)({}, std::move(why)); });
@@ -395,7 +378,7 @@ void purge_queue(operations& ops, const std::string& queue, std::function<void(s
         const auto done = [answer](std::uint64_t count) { (*answer)(count, {}); };
         if (!is_dead_queue(queue)) return purge(op, queue, done);
         op.count_dead_alone(queue, [&op, queue, done](const call_result& r, const queue_counts&) {
-          if (!r.done()) return op.refuse(r.code == AMQP_NOT_FOUND ? errc::not_found : errc::refused, r);
+          if (!r.done()) return op.refuse(error_of(r), r);
           purge(op, queue, done);
         });
       },
@@ -418,8 +401,7 @@ void declare_delay(operations& ops, const std::string& queue, std::uint32_t from
         if (from == 0) {
           declare_exchange(op, kLost, "fanout", declared);
           for (const std::string& name : {dead_queue(kLost), std::string(kLost)}) {
-            declaration d = declaration::full(name, 0);
-            op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), declared);
+            op.declare(declaration::full(name, 0), declared);
           }
           bind_queue(op, kLost, kLost, {}, declared);
           declare_exchange(op, kDelayOut, "topic", declared);
@@ -428,8 +410,7 @@ void declare_delay(operations& ops, const std::string& queue, std::uint32_t from
           const std::string name = delay_name(k);
           const std::string below = k == 0 ? kDelayOut : delay_name(k - 1);
           declare_exchange(op, name, "topic", declared);
-          declaration d = declaration::level(k);
-          op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), declared);
+          op.declare(declaration::level(k), declared);
           bind_queue(op, name, name, level_pattern(k, true), declared);
           const std::string unset = level_pattern(k, false);
           amqp_exchange_bind_t past{};
@@ -439,10 +420,7 @@ void declare_delay(operations& ops, const std::string& queue, std::uint32_t from
           op.call(AMQP_EXCHANGE_BIND_METHOD, &past, declared);
         }
         bind_queue(op, queue, kDelayOut, destination_pattern(queue), [&op, answer](const call_result& r) {
-          if (!r.done()) {
-            op.refuse(r.code == AMQP_NOT_FOUND ? errc::not_found : errc::refused, r, "declare the queue first");
-            return;
-          }
+          if (!r.done()) return op.refuse(error_of(r), r, "declare the queue first");
           op.finish();
           (*answer)({});
         });

@@ -24,6 +24,10 @@ inline constexpr const char* kWithoutLeader =
     "; the queue may have no leader: start all servers, and if one crashed in the queue's first second, run "
     "rabbitmqctl eval '[ra:trigger_election(amqqueue:get_pid(Q)) || Q <- rabbit_amqqueue:list_by_type(quorum)].'";
 
+[[nodiscard]] inline errc error_of(const call_result& refusal) noexcept {
+  return refusal.code == AMQP_NOT_FOUND ? errc::not_found : errc::refused;
+}
+
 class operations;
 
 /// A running operation.
@@ -34,6 +38,7 @@ class operation final : public std::enable_shared_from_this<operation> {
   /// Calls a method on the operation's channel. `then` is not called if the connection is lost, because the operation
   /// starts again.
   void call(amqp_method_number_t id, void* method, step then);
+  void declare(declaration queue, step then) { call(AMQP_QUEUE_DECLARE_METHOD, queue.method(), std::move(then)); }
   /// As `call`, for the numbers of messages and consumers of a queue.
   void count(const std::string& queue, on_counts then);
   /// Calls `then` when the operation has the lock of the dead queue `dead`. It keeps the lock until it ends or starts

@@ -271,16 +271,15 @@ void publisher::on_closed(std::uint16_t code, const std::string& text) {
     careful_ = std::max(careful_, suspects);
   }
   ++channel_errors_;
+  const auto reopen = [weak = weak_from_this()] {
+    if (const auto p = weak.lock(); p && !p->channel_) p->open_channel();
+  };
   // After several errors, waits before opening a new channel. Otherwise a broker that closes each channel would cause a
   // busy loop.
   if (channel_errors_ < 3) {
-    reactor_.at_round_end([weak = weak_from_this()] {
-      if (const auto p = weak.lock(); p && !p->channel_) p->open_channel();
-    });
+    reactor_.at_round_end(reopen);
   } else {
-    reactor_.after(full_jitter(channel_errors_, kNackRetryMin, kNackRetryMax, random_), [weak = weak_from_this()] {
-      if (const auto p = weak.lock(); p && !p->channel_) p->open_channel();
-    });
+    reactor_.after(full_jitter(channel_errors_, kNackRetryMin, kNackRetryMax, random_), reopen);
   }
 }
 
@@ -288,14 +287,12 @@ publish_end publisher::unanswered(const outgoing& message) const {
   publish_end e;
   e.outcome.status = publish_status::unknown;
   std::string why = message.last_problem;
-  if (why.empty() || link_.up() == nullptr || link_.blocked()) {
-    if (link_.up() == nullptr) {
-      why = "there is no connection (" + link_.detail() + ")";
-    } else if (link_.blocked()) {
-      why = link_.detail();
-    } else if (why.empty()) {
-      why = std::string("the broker did not answer in time") + kWithoutLeader;
-    }
+  if (link_.up() == nullptr) {
+    why = "there is no connection (" + link_.detail() + ")";
+  } else if (link_.blocked()) {
+    why = link_.detail();
+  } else if (why.empty()) {
+    why = std::string("the broker did not answer in time") + kWithoutLeader;
   }
   e.outcome.why.code = message.sent ? errc::unknown_outcome : errc::broker_unavailable;
   e.outcome.why.text =

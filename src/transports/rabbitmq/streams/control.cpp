@@ -56,8 +56,7 @@ void declare_stream(operation& op, const std::string& stream, int tries_left, co
       });
     }
   };
-  declaration d = declaration::passive(stream);
-  op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&op, stream, on_answer](const call_result& r) {
+  op.declare(declaration::passive(stream), [&op, stream, on_answer](const call_result& r) {
     if (r.done()) return on_answer(r);
     op.fresh_channel();
     op.create([&op, stream](operation::step next) { send_declaration(op, stream, std::move(next)); }, on_answer);
