@@ -4,18 +4,14 @@
 #include <pthread.h>
 
 #include <algorithm>
-#include <atomic>
 #include <chrono>
 #include <csignal>
 #include <ctime>
 #include <future>
 #include <memory>
 #include <mutex>
-#include <optional>
-#include <string>
 #include <system_error>
 #include <thread>
-#include <utility>
 #include <vector>
 
 #include "gil.hpp"

@@ -4,10 +4,8 @@
 
 #include <memory>
 #include <string>
-#include <string_view>
 #include <utility>
 
-#include "codec/codec.hpp"
 #include "gil.hpp"
 #include "handlers/call_frame.hpp"
 #include "sending/inherited_headers.hpp"

@@ -21,7 +21,6 @@
 
 #include "arguments.hpp"
 #include "base/system.hpp"
-#include "bindings.hpp"
 #include "entry/metrics.hpp"
 #include "entry/stderr_log.hpp"
 #include "entry/worker_command.hpp"

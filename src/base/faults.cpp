@@ -8,11 +8,9 @@
 #include <atomic>
 #include <charconv>
 #include <chrono>
-#include <cstddef>
 #include <cstdio>
 #include <cstdlib>
 #include <optional>
-#include <string_view>
 #include <system_error>
 #include <thread>
 #endif

@@ -1,7 +1,5 @@
 #include "base/thread_loop.hpp"
 
-#include <utility>
-
 #include "base/signals_blocked.hpp"
 #include "base/system.hpp"
 #include "base/wall_clock.hpp"

@@ -1,7 +1,6 @@
 #include "codec/result_lines.hpp"
 
 #include <algorithm>
-#include <optional>
 
 #include "codec/json_fields.hpp"
 #include "codec/scanner.hpp"

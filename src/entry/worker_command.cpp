@@ -21,9 +21,7 @@
 #include "base/system.hpp"
 #include "codec/codec.hpp"
 #include "entry/stderr_log.hpp"
-#include "pools/processes.hpp"
 #include "transports/default_url.hpp"
-#include "worker/worker.hpp"
 
 namespace leveret::core {
 namespace {

@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <charconv>
 #include <thread>
-#include <utility>
 
 #include "base/faults.hpp"
 #include "codec/caught.hpp"

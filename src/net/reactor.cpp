@@ -1,10 +1,8 @@
 #include "net/reactor.hpp"
 
-#include <poll.h>
 #include <unistd.h>
 
 #include <algorithm>
-#include <utility>
 
 #include "base/signals_blocked.hpp"
 #include "base/system.hpp"

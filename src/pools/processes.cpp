@@ -7,7 +7,6 @@
 #include <csignal>
 #include <cstring>
 #include <iterator>
-#include <stdexcept>
 #include <utility>
 
 #include "base/faults.hpp"

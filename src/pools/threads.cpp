@@ -4,7 +4,6 @@
 #include <csignal>
 #include <set>
 #include <system_error>
-#include <utility>
 
 namespace leveret::core {
 

@@ -15,7 +15,6 @@
 #include <deque>
 #include <iterator>
 #include <memory>
-#include <optional>
 #include <unordered_map>
 #include <unordered_set>
 #include <utility>

@@ -1,7 +1,6 @@
 #include "transports/rabbitmq/streams/cancellations.hpp"
 
 #include <algorithm>
-#include <memory>
 #include <utility>
 
 namespace leveret::core::rabbitmq {
