@@ -25,10 +25,9 @@ def stack(job: str, url: str | None, as_json: bool) -> None:
     The job goes on. The values of variables are not shown.
     """
     found = find_stack(_common.existing_broker(url), job)
-    if as_json:
-        _common.emit({"url": _common.shown_url(url), "job": job, "worker": found.worker, "stack": found.stack})
-    else:
-        print(_common.plain_lines(f"Stack on worker {found.worker} (most recent call last):\n{found.stack}"))
+    facts = {"url": _common.shown_url(url), "job": job, "worker": found.worker, "stack": found.stack}
+    text = _common.plain_lines(f"Stack on worker {found.worker} (most recent call last):\n{found.stack}")
+    _common.print_result(facts, text, as_json=as_json)
 
 
 @click.command("run-now", epilog="Example: leveret jobs run-now 01936c7a-0000-7000-8000-000000000000/1")
@@ -50,13 +49,7 @@ def run_now(job: str, with_others: bool, url: str | None, as_json: bool) -> None
 @click.command("cancel-all", epilog="Example: leveret jobs cancel-all mails --task newsletter --newer 1h")
 @_common.queue_options
 @_common.url_option
-@click.option(
-    "--state",
-    "states",
-    multiple=True,
-    type=click.Choice(UNFINISHED),
-    help="Only jobs in this state; can be repeated.",
-)
+@_common.state_option(UNFINISHED)
 @_search.filter_options
 @_search.waits_for_option
 @click.option("--in-store", is_flag=True, help="On RabbitMQ: only the jobs in its SQL store. New jobs are not there.")
@@ -107,18 +100,13 @@ def cancel_all(
 
 @click.command("erase", epilog="Example: leveret jobs erase --contains ann@example.com")
 @click.argument("jobs", nargs=-1, metavar="[JOB]...", callback=_common.job_ids)
-@click.option(
+@_common.names_option(
     "--queue",
     "queues",
-    multiple=True,
-    metavar="QUEUE",
-    callback=_common.names,
     help="Only jobs of this queue; can be repeated. With JOBs: where RabbitMQ has them, if they are dead.",
 )
 @_common.url_option
-@click.option(
-    "--state", "states", multiple=True, type=click.Choice(FINISHED), help="Only jobs in this state; can be repeated."
-)
+@_common.state_option(FINISHED)
 @_search.filter_options
 @_common.yes_option
 @_common.as_json

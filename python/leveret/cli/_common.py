@@ -176,6 +176,14 @@ def names(_context: click.Context, _parameter: click.Parameter, values: Sequence
 
 names_option = partial(click.option, multiple=True, callback=names, metavar="QUEUE")
 """Makes a repeatable option that takes names, usually those of queues."""
+app_option = partial(click.option, "--app", "target", envvar="LEVERET_APP", metavar="MODULE:NAME")
+"""Makes --app, with a help text."""
+
+
+def state_option(states: Sequence[str]) -> Callable[[F], F]:
+    """Return --state, which chooses among these."""
+    text = "Only jobs in this state; can be repeated."
+    return click.option("--state", "states", multiple=True, type=click.Choice(states), help=text)
 
 
 def url_given(url: str | None) -> str | None:
@@ -324,6 +332,11 @@ def emit(value: dict[str, Any]) -> None:
 def report(url: str | None, facts: dict[str, Any], line: str, *, as_json: bool) -> None:
     """Print what a command has done at a broker: the facts as JSON, or a line for people."""
     print(json_text({"url": shown_url(url), **facts}) if as_json else plain(line))
+
+
+def print_result(facts: dict[str, Any], text: str, *, as_json: bool) -> None:
+    """Print the facts as JSON, or a text for people as it is."""
+    print(json_text(facts) if as_json else text)
 
 
 def short_name(worker: str) -> str:

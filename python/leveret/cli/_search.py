@@ -6,7 +6,7 @@ import sys
 import time
 from contextlib import redirect_stdout
 from functools import wraps
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -22,27 +22,19 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
 
-F = TypeVar("F", bound="Callable[..., Any]")
-
-_PATIENCE = 1.0
-
-
-def patience_option(function: F) -> F:
-    """Add --patience."""
-    return click.option(
-        "--patience",
-        type=_common.Seconds(0.0, 86_400.0),
-        default=_PATIENCE,
-        show_default=True,
-        metavar="DURATION",
-        help="Stop the search when it has found nothing for this time.",
-    )(function)
-
-
-def waits_for_option(function: F) -> F:
-    """Add --waits-for."""
-    text = "Only parked jobs that wait for this: answer, children, sleep, limit, or with a name, as in answer:approved."
-    return click.option("--waits-for", metavar="WHAT", help=text)(function)
+patience_option = click.option(
+    "--patience",
+    type=_common.Seconds(0.0, 86_400.0),
+    default=1.0,
+    show_default=True,
+    metavar="DURATION",
+    help="Stop the search when it has found nothing for this time.",
+)
+waits_for_option = click.option(
+    "--waits-for",
+    metavar="WHAT",
+    help="Only parked jobs that wait for this: answer, children, sleep, limit, or with a name, as in answer:approved.",
+)
 
 
 def _ago(_context: click.Context, parameter: click.Parameter, value: str | None) -> int | None:

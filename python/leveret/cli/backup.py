@@ -24,7 +24,6 @@ def command(file: Path, new: Path, as_json: bool) -> None:
     with _common.Progress(shown=not as_json) as bars:
         _core.back_up_sqlite(str(file), str(new), bars.report("copying"))
     size = new.stat().st_size
-    if as_json:
-        _common.emit({"file": str(file), "to": str(new), "bytes": size})
-    else:
-        print(f"{new}: {size / 1e6:.1f} MB")
+    _common.print_result(
+        {"file": str(file), "to": str(new), "bytes": size}, f"{new}: {size / 1e6:.1f} MB", as_json=as_json
+    )

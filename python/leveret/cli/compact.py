@@ -27,7 +27,6 @@ def command(file: Path, as_json: bool) -> None:
         bars.report("compacting")
         _core.compact_sqlite(str(file))
     size = file.stat().st_size
-    if as_json:
-        _common.emit({"file": str(file), "bytes_before": before, "bytes": size})
-    else:
-        print(f"{file}: {size / 1e6:.1f} MB, was {before / 1e6:.1f} MB")
+    facts = {"file": str(file), "bytes_before": before, "bytes": size}
+    text = f"{file}: {size / 1e6:.1f} MB, was {before / 1e6:.1f} MB"
+    _common.print_result(facts, text, as_json=as_json)

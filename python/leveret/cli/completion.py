@@ -19,7 +19,4 @@ def command(ctx: click.Context, shell: str, as_json: bool) -> None:
     kind = get_completion_class(shell)
     assert kind is not None  # noqa: S101 - click has both
     source = kind(ctx.find_root().command, {}, "leveret", "_LEVERET_COMPLETE").source()
-    if as_json:
-        _common.emit({"shell": shell, "script": source})
-    else:
-        print(source)
+    _common.print_result({"shell": shell, "script": source}, source, as_json=as_json)

@@ -231,13 +231,7 @@ def replay(**given: Any) -> None:
 @command.command("done", epilog="Example: leveret dead done order-17 --queue payments --result '\"paid\"'")
 @_changes
 @click.option("--result", default="null", metavar="JSON", help="The result of the jobs. Default: null.")
-@click.option(
-    "--app",
-    "target",
-    envvar="LEVERET_APP",
-    metavar="MODULE:NAME",
-    help="The app whose tasks the result must fit. Default: tasks:app, if there is a tasks.py here.",
-)
+@_common.app_option(help="The app whose tasks the result must fit. Default: tasks:app, if there is a tasks.py here.")
 def mark_done(result: str, target: str | None, **given: Any) -> None:
     """Mark dead JOBs as done: they count as succeeded, and do not run again.
 

@@ -90,14 +90,11 @@ class Checks:
 
 @click.command("doctor", epilog="Example: leveret doctor --url amqp://localhost")
 @_common.url_option
-@click.option(
+@_common.names_option(
     "--queue",
     "queues",
-    multiple=True,
     type=_common.Names(),
-    callback=_common.names,
     envvar="LEVERET_QUEUE",
-    metavar="QUEUE",
     help="The queue to check; can be repeated. Default for permissions and policies: default and native.",
 )
 @click.option(

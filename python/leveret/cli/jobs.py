@@ -59,13 +59,7 @@ for _each in _acting.COMMANDS:
 @command.command("list", epilog="Example: leveret jobs list native --state scheduled --limit 20 --json")
 @_common.queue_options
 @_common.url_option
-@click.option(
-    "--state",
-    "states",
-    multiple=True,
-    type=click.Choice([*STATES, *FINAL]),
-    help="Only jobs in this state; can be repeated.",
-)
+@_common.state_option([*STATES, *FINAL])
 @_search.filter_options
 @click.option(
     "--version", type=click.IntRange(1), metavar="N", help="Only workflows that have begun with this version."

@@ -125,13 +125,7 @@ def _when(text: str, tz: str | None) -> When:
 @click.option("--tz", metavar="ZONE", help="The time zone of a cron expression: Europe/Berlin. Default: UTC.")
 @click.option("--kwargs", metavar="JSON", help="Named arguments, in addition to ARGS_JSON: an object.")
 @click.option("--queue", help="The queue to send to. Default: the task's own.")
-@click.option(
-    "--app",
-    "target",
-    envvar="LEVERET_APP",
-    metavar="MODULE:NAME",
-    help="The app that has TASK. Default: tasks:app, if there is a tasks.py here.",
-)
+@_common.app_option(help="The app that has TASK. Default: tasks:app, if there is a tasks.py here.")
 @_common.url_option
 @_common.as_json
 def _add(
@@ -173,10 +167,7 @@ def _add(
 
 
 def _tell(app: App, text: str, facts: dict[str, Any], *, as_json: bool) -> None:
-    if as_json:
-        _common.emit({"url": app.url, **facts})
-    else:
-        print(_common.plain(text))
+    _common.print_result({"url": app.url, **facts}, _common.plain(text), as_json=as_json)
 
 
 @command.command("remove", epilog="Example: leveret schedules remove reminders")
