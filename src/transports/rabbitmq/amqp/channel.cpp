@@ -64,9 +64,7 @@ void channel::close() {
   state_ = state::closing;
   events_.reset();
   // The owner keeps the channel until the broker answers, because frames for it may still come.
-  std::deque<on_reply> calls;
-  calls.swap(calls_);
-  for (on_reply& then : calls) {
+  for (const on_reply& then : std::exchange(calls_, {})) {
     if (then) then({call_result::kind::lost, 0, "the channel is closed", nullptr, nullptr});
   }
 }
@@ -76,9 +74,7 @@ void channel::end(call_result::kind how, std::uint16_t code, const std::string& 
   const bool told = state_ == state::open;
   state_ = state::closed;
   owner_ = nullptr;
-  std::deque<on_reply> calls;
-  calls.swap(calls_);
-  for (on_reply& then : calls) {
+  for (const on_reply& then : std::exchange(calls_, {})) {
     if (then) then({how, code, text, nullptr, nullptr});
   }
   if (!told) return;

@@ -78,35 +78,30 @@ void connection::lose(failure why) {
   reactor_.remove(this);
   socket_.close();
   body_channel_ = nullptr;
-  std::unordered_map<std::uint16_t, std::shared_ptr<channel>> channels;
-  channels.swap(channels_);
-  for (const auto& entry : channels) entry.second->end(call_result::kind::lost, 0, why.text);
+  for (const auto& entry : std::exchange(channels_, {})) entry.second->end(call_result::kind::lost, 0, why.text);
   const auto on_lost = std::move(events_.on_lost);
   events_ = {};
   if (on_lost) on_lost(std::move(why));
 }
 
 void connection::arm_heartbeat() {
-  timer_ =
-      reactor_.after(heartbeat_ / 4.0 < std::chrono::milliseconds(250)
-                         ? reactor::clock::duration(std::chrono::milliseconds(250))
-                         : std::chrono::duration_cast<reactor::clock::duration>(heartbeat_ / 4.0),
-                     [weak = weak_from_this()] {
-                       const auto self = weak.lock();
-                       if (!self || self->state_ == state::lost) return;
-                       const auto now = reactor::clock::now();
-                       // Every byte from the broker counts as a sign of life, not only heartbeats.
-                       if (now - self->last_read_ > 2 * self->heartbeat_) {
-                         self->lose({errc::broker_unavailable, "nothing was heard from the broker for " +
-                                                                   std::to_string((2 * self->heartbeat_).count()) +
-                                                                   " s (heartbeat): the connection is taken for dead"});
-                         return;
-                       }
-                       if (now - self->last_write_ >= self->heartbeat_ / 2.0 && self->out_.empty()) {
-                         self->out_.heartbeat();
-                       }
-                       self->arm_heartbeat();
-                     });
+  const auto step = std::max(std::chrono::milliseconds(heartbeat_) / 4, std::chrono::milliseconds(250));
+  timer_ = reactor_.after(step, [weak = weak_from_this()] {
+    const auto self = weak.lock();
+    if (!self || self->state_ == state::lost) return;
+    const auto now = reactor::clock::now();
+    // Every byte from the broker counts as a sign of life, not only heartbeats.
+    if (now - self->last_read_ > 2 * self->heartbeat_) {
+      self->lose({errc::broker_unavailable, "nothing was heard from the broker for " +
+                                                std::to_string((2 * self->heartbeat_).count()) +
+                                                " s (heartbeat): the connection is taken for dead"});
+      return;
+    }
+    if (now - self->last_write_ >= self->heartbeat_ / 2.0 && self->out_.empty()) {
+      self->out_.heartbeat();
+    }
+    self->arm_heartbeat();
+  });
 }
 
 std::shared_ptr<channel> connection::open_channel(std::weak_ptr<channel_events> events) {

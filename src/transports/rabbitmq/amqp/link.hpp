@@ -37,6 +37,8 @@ class link {
   }
 
   void add(user u) { users_.push_back(std::move(u)); }
+  void on_up(std::function<void()> then) { add({std::move(then), {}, {}}); }
+  void on_down(std::function<void(const failure&)> then) { add({{}, std::move(then), {}}); }
   /// Connects if there is no connection, and reconnects until `close`.
   void need();
   /// Calls `then` once, after the first attempt with each server, with the errors or none.

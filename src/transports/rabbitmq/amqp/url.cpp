@@ -105,15 +105,10 @@ std::string endpoint::where() const { return rabbitmq::where({*this}); }
 std::vector<endpoint> parse_url(const std::string& url) {
   endpoint out;
   std::string_view rest = url;
-  if (rest.substr(0, 8) == "amqps://") {
-    out.tls = true;
-    out.port = 5671;
-    rest.remove_prefix(8);
-  } else if (rest.substr(0, 7) == "amqp://") {
-    rest.remove_prefix(7);
-  } else {
-    kUrl.refuse("it does not begin with amqp:// or amqps://");
-  }
+  out.tls = begins_with(url, "amqps://");
+  if (!out.tls && !begins_with(url, "amqp://")) kUrl.refuse("it does not begin with amqp:// or amqps://");
+  if (out.tls) out.port = 5671;
+  rest.remove_prefix(rest.find("//") + 2);
   if (rest.find("://") != std::string_view::npos) {
     kUrl.refuse("it holds a second url (write several hosts of one cluster as user:password@a,b,c)");
   }

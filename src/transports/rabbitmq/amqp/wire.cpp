@@ -39,34 +39,26 @@ void write_u64(char* to, std::uint64_t value) {
   write_u32(to + 4, static_cast<std::uint32_t>(value & 0xffffffff));
 }
 
-bool as_integer(const amqp_field_value_t& value, std::int64_t& out) {
+std::optional<std::int64_t> as_integer(const amqp_field_value_t& value) {
   switch (value.kind) {
     case AMQP_FIELD_KIND_I8:
-      out = value.value.i8;  // NOLINT(bugprone-signed-char-misuse): a number, not a character
-      return true;
+      return value.value.i8;  // NOLINT(bugprone-signed-char-misuse): a number, not a character
     case AMQP_FIELD_KIND_U8:
-      out = value.value.u8;
-      return true;
+      return value.value.u8;
     case AMQP_FIELD_KIND_I16:
-      out = value.value.i16;
-      return true;
+      return value.value.i16;
     case AMQP_FIELD_KIND_U16:
-      out = value.value.u16;
-      return true;
+      return value.value.u16;
     case AMQP_FIELD_KIND_I32:
-      out = value.value.i32;
-      return true;
+      return value.value.i32;
     case AMQP_FIELD_KIND_U32:
-      out = value.value.u32;
-      return true;
+      return value.value.u32;
     case AMQP_FIELD_KIND_I64:
-      out = value.value.i64;
-      return true;
+      return value.value.i64;
     case AMQP_FIELD_KIND_U64:
-      out = static_cast<std::int64_t>(value.value.u64);
-      return true;
+      return static_cast<std::int64_t>(value.value.u64);
     default:
-      return false;
+      return std::nullopt;
   }
 }
 
@@ -91,10 +83,9 @@ bool as_text(const amqp_field_value_t& value, std::string& out) {
       out = std::to_string(value.value.f64);
       return true;
     default:
-      std::int64_t number = 0;
-      if (!as_integer(value, number)) return false;
-      out = std::to_string(number);
-      return true;
+      const std::optional<std::int64_t> number = as_integer(value);
+      if (number) out = std::to_string(*number);
+      return number.has_value();
   }
 }
 
@@ -177,6 +168,9 @@ void read_last_death(const amqp_field_value_t& value, properties& out) {
 // rabbitmq-c's decoder calls itself for a table inside a table. A header frame has room for 26,000 levels, which would
 // overflow a small stack. Leveret reads at most three levels.
 constexpr std::size_t kMaxNested = 32;
+// The kinds of fields without a length, and the bytes of each.
+constexpr std::string_view kFixedKinds = "VtbBsuIifDlLdT";
+constexpr std::size_t kFixedSizes[] = {0, 1, 1, 1, 2, 2, 4, 4, 4, 5, 8, 8, 8, 8};
 
 /// Whether the table at the start of `text` is nested deeper than that. `size` becomes its size, including the length
 /// field. The decoder refuses damaged tables.
@@ -206,44 +200,16 @@ bool nests_too_deep(std::string_view text, std::size_t& size) {
     }
     if (now.table) at += 1 + static_cast<unsigned char>(text[at]);
     if (at >= now.end) return false;
-    switch (text[at++]) {
-      case 't':
-      case 'b':
-      case 'B':
-        at += 1;
-        break;
-      case 's':
-      case 'u':
-        at += 2;
-        break;
-      case 'I':
-      case 'i':
-      case 'f':
-        at += 4;
-        break;
-      case 'D':
-        at += 5;
-        break;
-      case 'l':
-      case 'L':
-      case 'd':
-      case 'T':
-        at += 8;
-        break;
-      case 'S':
-      case 'x':
-        if (at + 4 > now.end) return false;
-        at += 4 + read_u32(text.data() + at);
-        break;
-      case 'A':
-      case 'F':
-        if (depth == kMaxNested) return true;
-        if (!enter(text[at - 1] == 'F')) return false;
-        break;
-      case 'V':
-        break;
-      default:
-        return false;
+    const char kind = text[at++];
+    if (const std::size_t fixed = kFixedKinds.find(kind); fixed != std::string_view::npos) {
+      at += kFixedSizes[fixed];
+    } else if ((kind == 'S' || kind == 'x') && at + 4 <= now.end) {
+      at += 4 + read_u32(text.data() + at);
+    } else if (kind == 'A' || kind == 'F') {
+      if (depth == kMaxNested) return true;
+      if (!enter(kind == 'F')) return false;
+    } else {
+      return false;
     }
   }
   return false;
@@ -339,13 +305,12 @@ bool decode_properties(std::string_view payload, properties& out) {
     const amqp_table_entry_t& entry = raw.headers.entries[i];
     const std::string_view name = as_view(entry.key);
     if (name == kJobsHeader) {
-      (void)as_integer(entry.value, out.jobs);
+      out.jobs = as_integer(entry.value).value_or(out.jobs);
     } else if (name == kDueHeader) {
-      (void)as_integer(entry.value, out.due);
+      out.due = as_integer(entry.value).value_or(out.due);
     } else if (name == "x-delivery-count" || name == "x-acquired-count") {
       // From RabbitMQ 4.3, only the second one counts a nack, a consumer timeout and the loss of a consumer's server.
-      std::int64_t count = -1;
-      if (as_integer(entry.value, count)) out.returns = std::max(out.returns, count);
+      if (const auto count = as_integer(entry.value)) out.returns = std::max(out.returns, *count);
     } else if (name == "x-death") {
       read_last_death(entry.value, out);
     } else if (!brokers_own(name)) {

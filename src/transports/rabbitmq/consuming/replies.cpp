@@ -45,9 +45,7 @@ struct replies::watch_state final : channel_events, std::enable_shared_from_this
 
 replies::replies(reactor& r, link& l, loop& to, operations& ops, const transport_limits& lim, random_source random)
     : reactor_(r), link_(l), loop_(to), operations_(ops), limits_(lim), random_(std::move(random)) {
-  link::user u;
-  u.on_up = [this] { up(); };
-  link_.add(std::move(u));
+  link_.on_up([this] { up(); });
 }
 
 // A server remembers the name of each quorum queue until it restarts, so many short programs would fill its memory.
@@ -155,28 +153,26 @@ void replies::start(const std::shared_ptr<watch_state>& w) {
 
 void replies::deliver(const std::shared_ptr<watch_state>& w, incoming message) {
   if (w->ended) return;  // not acknowledged: it returns to the queue when the channel closes
+  const auto pass_on = [&](result_chunk chunk) {
+    chunk.reply = w->reply;
+    chunk.data = message.data.view();
+    loop_.post([w, alive = w->alive, shared = std::make_shared<result_chunk>(std::move(chunk))] {
+      if (*alive) w->on_result(std::move(*shared));
+    });
+  };
   if (message.props.type == kResultsType) {
     result_chunk chunk;
     chunk.id = std::move(message.props.message_id);
-    chunk.reply = w->reply;
     chunk.first_line = line_header(message.props, "first_line");
     chunk.last_line = line_header(message.props, "last_line");
-    chunk.data = std::string(message.data.view());
-    const auto shared = std::make_shared<result_chunk>(std::move(chunk));
-    loop_.post([w, alive = w->alive, shared] {
-      if (*alive) w->on_result(std::move(*shared));
-    });
+    pass_on(std::move(chunk));
   }
   for (const header& h : message.props.headers) {
     if (h.name != kProgressHeader) continue;
     // Results have lines, and other messages do not.
-    const auto shared = std::make_shared<result_chunk>();
-    shared->id = h.value;
-    shared->reply = w->reply;
-    shared->data = std::string(message.data.view());
-    loop_.post([w, alive = w->alive, shared] {
-      if (*alive) w->on_result(std::move(*shared));
-    });
+    result_chunk chunk;
+    chunk.id = h.value;
+    pass_on(std::move(chunk));
   }
   // Drops messages that are not results. Another program may have published them.
   w->last_tag = message.tag;

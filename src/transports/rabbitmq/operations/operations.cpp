@@ -89,12 +89,10 @@ void operation::finish() {
 }
 
 operations::operations(reactor& r, link& l) : reactor_(r), link_(l) {
-  link::user u;
-  u.on_up = [this] {
+  link_.on_up([this] {
     const auto running = running_;
     for (const auto& op : running) begin(op);
-  };
-  link_.add(std::move(u));
+  });
 }
 
 void operations::run(std::string what, std::function<void(operation&)> begin_op, std::function<void(failure)> on_fail) {

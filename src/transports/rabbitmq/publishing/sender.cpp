@@ -78,12 +78,10 @@ sender::sender(reactor& r, link& publishing, link& consuming, loop& to, publishe
       limits_(lim),
       random_(std::move(random)),
       replies_(r, publishing, to, p, lim) {
-  link::user u;
-  u.on_down = [this](const failure&) {
+  consuming.on_down([this](const failure&) {
     // The next connection may lead to another broker.
     for (auto& entry : delays_) entry.second.levels = 0;
-  };
-  consuming.add(std::move(u));
+  });
 }
 
 // ---- publishing ----
@@ -174,9 +172,7 @@ void sender::send_delayed(outgoing item, unix_ms due, const std::string& queue, 
       held->exchange = delay_name(highest_level(units));
       held->routing_key = delay_key(units, queue);
     }
-    std::vector<outgoing> one;
-    one.push_back(std::move(*held));
-    publisher_.publish(std::move(one));
+    publisher_.publish({std::move(*held)});
   });
 }
 
@@ -474,9 +470,7 @@ void sender::replace(delivery_token token, message rest) {
     held->routing_key = queue;
     held->what = to_queue(queue);
     publisher_.set_deadline(held->group, reactor::clock::now() + kSettleTimeout);
-    std::vector<outgoing> one;
-    one.push_back(std::move(*held));
-    publisher_.publish(std::move(one));
+    publisher_.publish({std::move(*held)});
   });
 }
 
@@ -501,9 +495,7 @@ void sender::publish_again(const std::shared_ptr<one_settlement>& s, std::vector
         item->group->end(item->index, refused(why->code, why->text));
         return;
       }
-      std::vector<outgoing> one;
-      one.push_back(std::move(*item));
-      publisher_.publish(std::move(one));
+      publisher_.publish({std::move(*item)});
     });
   }
   if (!now.empty()) publisher_.publish(std::move(now));

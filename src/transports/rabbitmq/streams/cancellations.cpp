@@ -30,12 +30,10 @@ void write_cancellation(json_writer& line, const cancellation& job) {
 
 cancellations::cancellations(reactor& r, link& l, control& c, loop& to, random_source random)
     : reactor_(r), control_(c), loop_(to), random_(std::move(random)) {
-  link::user u;
-  u.on_down = [this](const failure&) {
+  l.on_down([this](const failure&) {
     current_.clear();
     if (watched() && problem_.empty()) set_problem(kReading);
-  };
-  l.add(std::move(u));
+  });
 }
 
 void cancellations::cancel(const std::vector<cancellation>& jobs, done then) {

@@ -118,9 +118,7 @@ void control::tell(const std::string& stream, std::vector<message> messages, don
 }
 
 void control::tell(const std::string& stream, message m, done then) {
-  std::vector<message> one;
-  one.push_back(std::move(m));
-  tell(stream, std::move(one), std::move(then));
+  tell(stream, std::vector<message>{std::move(m)}, std::move(then));
 }
 
 void control::write(const std::string& stream, std::vector<message> messages, bool may_repeat, const done& then) {
@@ -155,9 +153,7 @@ void control::forget(const std::shared_ptr<stream_reader>& reader) {
 
 link& control::open_link(std::function<void()> on_up) {
   link& own = *own_links_.emplace_back(link_.twin("stream"));
-  link::user u;
-  u.on_up = std::move(on_up);
-  own.add(std::move(u));
+  own.on_up(std::move(on_up));
   own.need();
   return own;
 }

@@ -32,11 +32,8 @@ void put(std::string& out, const fact& f) {
 }
 
 std::optional<std::string_view> take_until_space(std::string_view& text) {
-  const std::size_t end = text.find(' ');
-  if (end == std::string_view::npos) return std::nullopt;
-  const std::string_view word = text.substr(0, end);
-  text.remove_prefix(end + 1);
-  return word;
+  if (text.find(' ') == std::string_view::npos) return std::nullopt;
+  return take_until(text, ' ');
 }
 
 std::optional<std::string> take_bytes(std::string_view& text, std::string_view size) {
