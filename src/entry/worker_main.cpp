@@ -31,18 +31,8 @@ void describe(const registry& tasks) {
     out.begin_object();
     out.member("task").string_lossy(task->name);
     out.member("queue").string_lossy(task->queue.empty() ? kNativeQueue : task->queue);
-    (void)out.key("max_retries");
-    if (task->max_retries < 0) {
-      out.null();
-    } else {
-      out.integer(task->max_retries);
-    }
-    (void)out.key("signature");
-    if (task->signature.empty()) {
-      out.null();
-    } else {
-      out.raw_trusted(task->signature);
-    }
+    out.member("max_retries").raw_trusted(task->max_retries < 0 ? "null" : std::to_string(task->max_retries));
+    out.member("signature").raw_trusted(task->signature.empty() ? "null" : task->signature);
     out.end_object();
   }
   out.end_array();

@@ -71,23 +71,13 @@ class pool_child::parked_sink final : public outcome_sink {
       : child_(child), slot_(slot), block_(block), line_(line), wants_results_(block.head().wants_results != 0) {}
 
   void succeeded(const job_identity& who, std::string_view json, unix_ms started) override {
-    const bool silent = child_.is_silent();
-    const std::lock_guard<std::mutex> lock(child_.parked_mutex_);
-    if (--child_.parked_running_ == 0) child_.parked_ended_.notify_all();
-    if (silent) return;
-    begin_end();
-    if (wants_results_) child_.parked_out_.result(line_, who, json, started);
-    end();
+    end([&] {
+      if (wants_results_) child_.parked_out_.result(line_, who, json, started);
+    });
   }
   void failed(const job_identity& who, failed_line failure, std::string_view dead_reason,
               std::uint32_t attempts) override {
-    const bool silent = child_.is_silent();
-    const std::lock_guard<std::mutex> lock(child_.parked_mutex_);
-    if (--child_.parked_running_ == 0) child_.parked_ended_.notify_all();
-    if (silent) return;
-    begin_end();
-    child_.parked_out_.failure(line_, who, failure, dead_reason, attempts);
-    end();
+    end([&] { child_.parked_out_.failure(line_, who, failure, dead_reason, attempts); });
   }
   std::unique_ptr<outcome_sink> park() override { return nullptr; }  // it is already parked
 
@@ -95,9 +85,15 @@ class pool_child::parked_sink final : public outcome_sink {
   [[nodiscard]] std::uint32_t writer() const noexcept {
     return child_.state_.first_writer(child_.index_) + child_.state_.header().threads;
   }
-  // Marks the block as used before anything else, so that it exists until this thread is done.
-  void begin_end() { child_.state_.writer(writer()).at.store(key_of(line_), std::memory_order_seq_cst); }
-  void end() {
+  template <class Write>
+  void end(const Write& write_outcome) {
+    const bool silent = child_.is_silent();
+    const std::lock_guard<std::mutex> lock(child_.parked_mutex_);
+    if (--child_.parked_running_ == 0) child_.parked_ended_.notify_all();
+    if (silent) return;
+    // Marks the block as used before anything else, so that it exists until this thread is done.
+    child_.state_.writer(writer()).at.store(key_of(line_), std::memory_order_seq_cst);
+    write_outcome();
     block_.set_ended(writer(), line_of(line_));
     child_.unpark(slot_);
     child_.check_complete(block_);

@@ -16,7 +16,7 @@ _SUSPECTS = ".suspects"
 
 def main_queue(name: str) -> str:
     """Return the queue that a part belongs to and is paused with. A main queue belongs to itself."""
-    return _PART.sub("", without_large(name))
+    return _PART.sub("", name.removesuffix(_LARGE))
 
 
 def ordered_queue(name: str, shard: int) -> str:
@@ -47,11 +47,6 @@ def permit_queue(name: str) -> str:
 def large_queue(name: str) -> str:
     """Return the part for the large jobs of a main queue, of a priority or of limited jobs."""
     return name + _LARGE
-
-
-def without_large(name: str) -> str:
-    """Return the queue whose large jobs a part has. Other names stay as they are."""
-    return name.removesuffix(_LARGE)
 
 
 def is_side_queue(name: str) -> bool:

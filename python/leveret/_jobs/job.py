@@ -408,17 +408,16 @@ class Jobs(Sequence[Job[C]]):
 
     def __iter__(self) -> Iterator[Job[C]]:
         """Iterate over the jobs in the order sent."""
-        if self._places is not None:
-            for message, line, _ in self._walk():
-                yield Job(self._outcomes, message, line)
-            return
-        for message, (_, jobs) in enumerate(self._outcomes.messages):
-            for line in range(1, jobs + 1):
-                yield Job(self._outcomes, message, line)
+        for message, line, _ in self._walk():
+            yield Job(self._outcomes, message, line)
 
     def _walk(self) -> Iterator[tuple[int, int, bool]]:
-        """Yield message and line of each job with an ordering key, and whether it is the last of its message."""
-        places = self._places or memoryview(b"").cast("I")
+        """Yield message and line of each job, and whether it is the last of its message."""
+        if (places := self._places) is None:
+            for message, (_, jobs) in enumerate(self._outcomes.messages):
+                for line in range(1, jobs + 1):
+                    yield message, line, line == jobs
+            return
         left = Counter(places[::2])
         for at in range(0, len(places), 2):
             message, line = places[at], places[at + 1]
@@ -502,7 +501,7 @@ class Jobs(Sequence[Job[C]]):
         outcomes = self._outcomes
         loop = asyncio.get_running_loop()
         deadline = None if limit is None else loop.time() + limit
-        for message, line, last in self._walk() if self._places is not None else _in_messages(outcomes):
+        for message, line, last in self._walk():
             left = None if deadline is None else max(0.0, deadline - loop.time())
             if outcomes.lacks(message):
                 await asyncio.to_thread(outcomes.look_ahead, message)
@@ -520,10 +519,3 @@ class Jobs(Sequence[Job[C]]):
     def __repr__(self) -> str:
         """Return the task and the number of jobs."""
         return f"<Jobs {self._outcomes.task} x{len(self)}>"
-
-
-def _in_messages(outcomes: Outcomes) -> Iterator[tuple[int, int, bool]]:
-    """Yield what `Jobs._walk` yields, for jobs without ordering keys."""
-    for message, (_, jobs) in enumerate(outcomes.messages):
-        for line in range(1, jobs + 1):
-            yield message, line, line == jobs

@@ -98,9 +98,7 @@ def _is_equal(one: Any, other: Any) -> bool:
     return False
 
 
-@lru_cache(MOST_CLASSES)
-def _known_codec(annotation: Any) -> Codec:
-    return Codec(annotation)
+_known_codec = lru_cache(MOST_CLASSES)(Codec)
 
 
 def codec_of(annotation: Any) -> Codec:
