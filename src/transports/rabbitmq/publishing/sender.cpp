@@ -20,6 +20,12 @@ constexpr std::chrono::seconds kDelaysChecked{10};
 
 std::string to_queue(const std::string& queue) { return "to \"" + queue + "\""; }
 
+void publish_one(publisher& by, outgoing item) {
+  std::vector<outgoing> one;
+  one.push_back(std::move(item));
+  by.publish(std::move(one));
+}
+
 std::int64_t units_until(unix_ms due, unix_ms now) {
   return due <= now ? 0 : (due - now) / kDelayUnit + ((due - now) % kDelayUnit != 0 ? 1 : 0);
 }
@@ -172,7 +178,7 @@ void sender::send_delayed(outgoing item, unix_ms due, const std::string& queue, 
       held->exchange = delay_name(highest_level(units));
       held->routing_key = delay_key(units, queue);
     }
-    publisher_.publish({std::move(*held)});
+    publish_one(publisher_, std::move(*held));
   });
 }
 
@@ -470,7 +476,7 @@ void sender::replace(delivery_token token, message rest) {
     held->routing_key = queue;
     held->what = to_queue(queue);
     publisher_.set_deadline(held->group, reactor::clock::now() + kSettleTimeout);
-    publisher_.publish({std::move(*held)});
+    publish_one(publisher_, std::move(*held));
   });
 }
 
@@ -495,7 +501,7 @@ void sender::publish_again(const std::shared_ptr<one_settlement>& s, std::vector
         item->group->end(item->index, refused(why->code, why->text));
         return;
       }
-      publisher_.publish({std::move(*item)});
+      publish_one(publisher_, std::move(*item));
     });
   }
   if (!now.empty()) publisher_.publish(std::move(now));
