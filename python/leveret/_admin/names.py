@@ -4,8 +4,6 @@ People name a main queue. At the broker it may have parts: its shards, its order
 that of limited jobs, those of large jobs, and its suspects queue.
 """
 
-from __future__ import annotations
-
 import re
 
 _PART = re.compile(r"\.(?:shard\.\d+|ordered\.(?:\d+|\*)|priority\.(?:high|low)|with-permit|suspects)$")

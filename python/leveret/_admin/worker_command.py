@@ -1,7 +1,5 @@
 """Gives the command that starts a worker of this project, for advice that people can paste."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Keeps users' text from acting on a terminal or a log: no commands, no new lines, no change of direction."""
 
-from __future__ import annotations
-
 _DIRECTIONS = (0x61C, 0x200E, 0x200F, *range(0x202A, 0x202F), *range(0x2066, 0x206A))
 _CONTROLS = (*range(0x20), *range(0x7F, 0xA0), 0x2028, 0x2029, *_DIRECTIONS)
 """The same as in `src/entry/stderr_log.cpp`."""

@@ -3,8 +3,6 @@
 An application may choose a job's id: `order-17`. At the broker that is `order-17/1`.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Such an id is a UUIDv7 as any message's: 48 bits of time, and 74 bits that are r
 hash of the schedule's name, and 28 of all others, so that a job can tell whether it belongs to a schedule.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from random import getrandbits
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Reads the points in time that people type."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from zoneinfo import ZoneInfo

@@ -1,9 +1,7 @@
 """When a job last ran that was cancelled or has expired between two runs. Only its line says that."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from datetime import datetime  # noqa: TC003 - msgspec reads the annotations
+from datetime import datetime
 
 import msgspec
 

@@ -1,7 +1,5 @@
 """The states of a job, as `src/message/job_state.hpp` has them. `Job.state` explains each."""
 
-from __future__ import annotations
-
 from typing import Final, Literal, TypeAlias
 
 JobState: TypeAlias = Literal[

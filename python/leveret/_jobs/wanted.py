@@ -4,8 +4,6 @@ The program that tells may not have the type. So a value is taken to fit unless 
 schema has one keyword of its own: `class` names a class that decides instead, if the program has loaded it.
 """
 
-from __future__ import annotations
-
 import json
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Hints for error messages: the schedule syntax of other programs, and what to write in Leveret instead."""
 
-from __future__ import annotations
-
 import re
 
 _HABITS = (

@@ -4,8 +4,6 @@ Their modules import the types in their annotations only for type checkers, whic
 module adds those names when a program first asks for one of the dictionaries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from datetime import datetime, timedelta

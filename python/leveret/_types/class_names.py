@@ -1,7 +1,5 @@
 """The names by which jobs refer to classes. Looking for a class runs no code, and imports nothing."""
 
-from __future__ import annotations
-
 import enum
 import functools
 import pathlib

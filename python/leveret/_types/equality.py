@@ -1,7 +1,5 @@
 """Tells whether a value has arrived as it was sent. `==` is not enough: it ignores types, time zones and more."""
 
-from __future__ import annotations
-
 import datetime as dt
 import decimal
 import enum

@@ -1,7 +1,5 @@
 """The types of values that have no parts in JSON: times, bytes, paths, enums. `contracts/README.md` lists them."""
 
-from __future__ import annotations
-
 import base64
 import datetime as dt
 import decimal

@@ -1,7 +1,5 @@
 """Describes annotations in words, for `leveret worker --describe` and for errors. C++ uses the same words."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import json

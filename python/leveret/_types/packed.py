@@ -1,7 +1,5 @@
 """Reads packed arrays, which have their raw bytes in place of JSON's numbers: see `contracts/README.md`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

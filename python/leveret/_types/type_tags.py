@@ -4,8 +4,6 @@ The value itself is plain JSON, which any program can read. Its type has what is
 or a tuple, its subclass, or a field that JSON leaves out. `leveret._types.describing` writes the types.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import typing

@@ -1,7 +1,5 @@
 """Ends the tasks of a chain whose walking job was purged, was cancelled or is dead, and so will never send them."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -1,7 +1,5 @@
 """How a job has ended, and how its exception gets from the worker to other programs."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

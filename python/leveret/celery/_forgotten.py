@@ -1,7 +1,5 @@
 """Finds what still uses Celery itself, which django-celery-beat keeps installed."""
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Any

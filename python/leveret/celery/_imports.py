@@ -1,7 +1,5 @@
 """Finds objects and modules by the names that settings give."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from operator import attrgetter
 from typing import Any

@@ -1,7 +1,5 @@
 """Which queue a job goes to: `task_routes` and `task_queues`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from fnmatch import fnmatchcase

@@ -1,7 +1,5 @@
 """`leveret jobs stack`, `run-now`, `cancel-all` and `erase`."""
 
-from __future__ import annotations
-
 import time
 
 import click

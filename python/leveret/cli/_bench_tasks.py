@@ -1,7 +1,5 @@
 """The tasks of `leveret bench --python`. They do no work, so only the overhead is measured."""
 
-from __future__ import annotations
-
 import asyncio
 
 import leveret

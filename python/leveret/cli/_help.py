@@ -1,7 +1,5 @@
 """Help pages of the commands, set by rich."""
 
-from __future__ import annotations
-
 import click
 import rich_click
 

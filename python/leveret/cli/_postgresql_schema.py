@@ -1,7 +1,5 @@
 """What `leveret doctor` checks of Leveret's schema in PostgreSQL. All but `damage_status` needs no rights."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from functools import cached_property

@@ -1,7 +1,5 @@
 """What `leveret doctor` checks on a Redis server with results: the rights of the user, and the eviction policy."""
 
-from __future__ import annotations
-
 import secrets
 
 from leveret import _core

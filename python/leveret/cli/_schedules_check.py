@@ -1,7 +1,5 @@
 """The check of `leveret doctor` for schedules."""
 
-from __future__ import annotations
-
 from leveret.cli import _common
 from leveret.schedules.troubles import troubles
 

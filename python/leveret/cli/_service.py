@@ -1,7 +1,5 @@
 """What `leveret doctor` sees of the container or service that it runs in: its control group and its limits."""
 
-from __future__ import annotations
-
 import math
 import os
 import resource

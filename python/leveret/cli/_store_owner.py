@@ -1,7 +1,5 @@
 """What `leveret setup` and `leveret doctor` say about the virtual host whose jobs a SQL store keeps."""
 
-from __future__ import annotations
-
 from leveret import _core
 from leveret._admin.brokers import kind_of
 from leveret._admin.wording import first_of

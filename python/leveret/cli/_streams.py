@@ -1,7 +1,5 @@
 """What `leveret doctor` checks of RabbitMQ's streams, and of the losses that workers have noted there."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

@@ -1,7 +1,5 @@
 """`leveret bench`: rates of publishing and draining on this machine."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`leveret build`."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

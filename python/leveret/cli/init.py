@@ -1,7 +1,5 @@
 """`leveret init`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`leveret inspect`."""
 
-from __future__ import annotations
-
 import time
 
 import click

@@ -1,7 +1,5 @@
 """`leveret pause`."""
 
-from __future__ import annotations
-
 import sys
 
 import click

@@ -1,7 +1,5 @@
 """`leveret purge`."""
 
-from __future__ import annotations
-
 import click
 
 from leveret._admin.purge import Purged, purge, purge_dead

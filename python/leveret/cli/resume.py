@@ -1,7 +1,5 @@
 """`leveret resume`."""
 
-from __future__ import annotations
-
 import click
 
 from leveret.cli import _common

@@ -1,7 +1,5 @@
 """`leveret retention`, and its check in `leveret doctor`."""
 
-from __future__ import annotations
-
 import click
 
 from leveret._admin.result_cap import read_cap, set_cap

@@ -1,7 +1,5 @@
 """`leveret setup`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

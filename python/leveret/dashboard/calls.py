@@ -1,7 +1,5 @@
 """A job's arguments, headers and result as texts: a browser would round large integers."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any, cast

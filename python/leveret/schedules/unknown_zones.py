@@ -1,7 +1,5 @@
 """Schedules whose times this machine cannot compute, for example because it lacks a newer time zone."""
 
-from __future__ import annotations
-
 from leveret._tasks.cron import Cron, When
 
 NEVER = 253_402_300_799_000
