@@ -52,12 +52,8 @@ class Selection:
     ) -> None:
         """Make it. It reads the jobs when they are first needed.
 
-        Args:
-            client: The connection.
-            meant: Which jobs.
-            action: Shows the progress, and may stop a change.
-            every: Change all dead jobs of their queues, including those that die before the change.
-            with_children: Also the dead descendants whose results they would use. These are changed first.
+        With `every`, it changes all dead jobs of their queues, including those that die before the change.
+        `with_children` adds the dead descendants whose results they would use. These are changed first.
         """
         self._client = client
         self._meant = meant

@@ -9,11 +9,11 @@ import time
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from leveret._admin.finished import recorded_jobs
-from leveret._admin.job_filter import undecided_text
+from leveret._admin.job_filter import filter_of_arguments, undecided_text
 from leveret._admin.lookup import has_place
 from leveret._admin.names import without_suspects
 from leveret._admin.queues import has_some, known_queues
-from leveret._admin.search import Filter, all_jobs, filter_of_arguments
+from leveret._admin.search import Filter, all_jobs
 from leveret._admin.unfinished import unfinished_jobs
 from leveret._admin.wording import counted, first_of
 from leveret._base.clock import now

@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 import msgspec
 
 from leveret._admin.dead_jobs import dead_with_id
+from leveret._admin.job_filter import filter_of_arguments
 from leveret._admin.jobs import Attempt, Job, Outcome, sent
 from leveret._admin.lookup import look_up
 from leveret._admin.names import main_queue
-from leveret._admin.search import all_jobs, filter_of_arguments
+from leveret._admin.search import all_jobs
 from leveret._base.job_ids import shown_id
 from leveret._jobs.states import JobState  # noqa: TC001 - pydantic reads the annotations
 from leveret._options.options import checked

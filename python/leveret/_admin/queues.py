@@ -132,12 +132,7 @@ def maybe(client: Client, name: str, again: float = _AGAIN, *, is_read: bool = F
     """Return the statistics of a queue, or an empty list if it does not exist.
 
     RabbitMQ logs an error for each request for a missing queue, so there is none if the notes rule the queue out.
-
-    Args:
-        client: The connection.
-        name: The queue.
-        again: Seconds after which a missing queue is asked for again.
-        is_read: A worker says that it reads the queue, which counts for more than the notes.
+    That a worker says it `is_read` counts for more. A missing queue is asked for `again` after so many seconds.
     """
     if client.abilities().lists_queues:
         return _if_there(client, name)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from leveret._admin.calls import contains, part_of
 from leveret._admin.finished import Record, jobs_of, record_pages
-from leveret._admin.job_filter import Filter, filter_of_arguments
+from leveret._admin.job_filter import Filter as Filter  # noqa: PLC0414 - others import it from here
 from leveret._admin.jobs import NEWEST, STATES, Job, Message, job_of, messages, page_for_all, records
 from leveret._admin.lookup import has_place
 from leveret._admin.names import main_queue
@@ -30,20 +30,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from leveret._core import Client
-
-__all__ = [
-    "Filter",
-    "LeftOut",
-    "Page",
-    "Search",
-    "all_jobs",
-    "dead_records",
-    "filter_of_arguments",
-    "find_jobs",
-    "finished_jobs",
-    "list_jobs",
-    "unseen",
-]
 
 T = TypeVar("T")
 

@@ -61,16 +61,8 @@ def command(  # noqa: PLR0913 - each is named at the call
 ) -> list[str]:
     """Return the command line that starts such a process.
 
-    Args:
-        targets: Apps (`module:name`) and plugins (files).
-        processes: How many such processes share the cores.
-        concurrency: The most coroutines that run in it at the same time.
-        log_level: As `leveret worker` takes it.
-        log_format: Likewise.
-        one_url: Apps send to `LEVERET_URL`, whatever url they were made with.
-        report: The files that it shares with the worker.
-        keeping: What to notify if an app has schedules.
-        interrupts: As `leveret worker` takes it.
+    Most parameters are options of `leveret worker`. With `one_url`, apps send to `LEVERET_URL`, whatever URL they were
+    made with. `report` has the files that it shares with the worker. `keeping` is notified if an app has schedules.
     """
     from leveret import _core
 
