@@ -1,9 +1,9 @@
 #include "codec/id_since.hpp"
 
+#include <charconv>
 #include <unordered_map>
 #include <utility>
 
-#include "base/text.hpp"
 #include "codec/record_lines.hpp"
 #include "codec/scanner.hpp"
 #include "message/ids.hpp"
@@ -14,7 +14,11 @@ namespace {
 constexpr std::string_view kSinceField = R"(,"id_since":)";
 
 /// 0 unless all of `digits` is an integer.
-unix_ms time_in(std::string_view digits) noexcept { return parse_number<unix_ms>(digits).value_or(0); }
+unix_ms time_in(std::string_view digits) noexcept {
+  unix_ms time = 0;
+  const auto read = std::from_chars(digits.data(), digits.data() + digits.size(), time);
+  return read.ptr == digits.data() + digits.size() ? time : 0;
+}
 
 void append_since(std::string& object, unix_ms time) {
   const std::size_t end = object.rfind('}');

@@ -1,11 +1,11 @@
 /// Small helpers for readers that use scanner.hpp. A value of a wrong type counts as missing.
 #pragma once
 
+#include <algorithm>
 #include <charconv>
 #include <string>
 #include <string_view>
 
-#include "base/text.hpp"
 #include "codec/scanner.hpp"
 
 namespace leveret::core::json {
@@ -23,6 +23,10 @@ template <class Integer>
 }
 
 /// Removes the first line from `text`, and returns it without its line feed.
-[[nodiscard]] inline std::string_view take_line(std::string_view& text) noexcept { return take_until(text, '\n'); }
+[[nodiscard]] inline std::string_view take_line(std::string_view& text) noexcept {
+  const std::string_view line = text.substr(0, text.find('\n'));
+  text.remove_prefix(std::min(text.size(), line.size() + 1));
+  return line;
+}
 
 }  // namespace leveret::core::json
