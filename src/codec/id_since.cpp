@@ -4,6 +4,7 @@
 #include <unordered_map>
 #include <utility>
 
+#include "codec/record_lines.hpp"
 #include "codec/scanner.hpp"
 #include "message/ids.hpp"
 
@@ -36,10 +37,7 @@ unix_ms time_of_replay(std::string_view data) {
 
 unix_ms id_since(std::string_view line) {
   if (line.find(R"("id_since")") == std::string_view::npos) return 0;  // much faster than the scanner
-  for (json::member_scanner members(line); members.next();) {
-    if (members.key() == "id_since") return time_in(members.raw_value());
-  }
-  return 0;
+  return time_in(member_of(line, "id_since"));
 }
 
 void set_id_since(std::string& line, unix_ms time) {
@@ -59,19 +57,13 @@ void set_id_since(std::string& line, unix_ms time) {
 
 unix_ms first_since(std::string_view job_id, std::string_view line) {
   if (is_unique_id(job_id.substr(0, job_id.rfind('/')))) return 0;
-  for (json::member_scanner members(line); members.next();) {
-    if (members.key() == "first_since") return time_in(members.raw_value());
-  }
-  return id_since(line);
+  const std::string_view first = member_of(line, "first_since");
+  return first.empty() ? id_since(line) : time_in(first);
 }
 
 void renew_id_since(std::string_view job_id, std::string& line, unix_ms time) {
-  bool is_job = false;
-  bool has_first = is_unique_id(job_id.substr(0, job_id.rfind('/')));
-  for (json::member_scanner members(line); members.next();) {
-    is_job = is_job || members.key() == "task";
-    has_first = has_first || members.key() == "first_since";
-  }
+  const bool is_job = !member_of(line, "task").empty();
+  const bool has_first = is_unique_id(job_id.substr(0, job_id.rfind('/'))) || !member_of(line, "first_since").empty();
   if (is_job && !has_first) line.insert(line.rfind('}'), R"(,"first_since":)" + std::to_string(id_since(line)));
   set_id_since(line, time);
 }

@@ -10,11 +10,11 @@ from functools import partial
 from itertools import chain, islice
 from typing import TYPE_CHECKING, NamedTuple
 
-from leveret._admin.jobs import NEWEST, page_for_all, records
+from leveret._admin.jobs import NEWEST, DeadJob, page_for_all, records
 from leveret._admin.names import main_queue, without_suspects
-from leveret._admin.queues import family, has_some, known_queues, queues_to_search
+from leveret._admin.queues import QueueStats, family, has_some, known_queues, queues_to_search
 from leveret._admin.read_ahead import ahead
-from leveret._admin.search import Filter, dead_records
+from leveret._admin.search import Filter, Search, dead_records
 from leveret._admin.steps import awaited, dead_children
 from leveret._admin.versions import of_version
 from leveret._base.errors import NotFound
@@ -23,13 +23,8 @@ from leveret._base.long_action import LongAction
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from leveret._admin.jobs import DeadJob
-    from leveret._admin.queues import QueueStats
-    from leveret._admin.search import Search
     from leveret._core import Client
     from leveret._jobs.steps_format import Step
-
-__all__ = ["Group", "Selection", "count_dead", "dead_with_id", "group_dead", "list_dead"]
 
 
 class Group(NamedTuple):
@@ -57,12 +52,8 @@ class Selection:
     ) -> None:
         """Make it. It reads the jobs when they are first needed.
 
-        Args:
-            client: The connection.
-            meant: Which jobs.
-            action: Shows the progress, and may stop a change.
-            every: Change all dead jobs of their queues, including those that die before the change.
-            with_children: Also the dead descendants whose results they would use. These are changed first.
+        With `every`, it changes all dead jobs of their queues, including those that die before the change.
+        `with_children` adds the dead descendants whose results they would use. These are changed first.
         """
         self._client = client
         self._meant = meant

@@ -9,11 +9,11 @@ import time
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from leveret._admin.finished import recorded_jobs
-from leveret._admin.job_filter import undecided_text
+from leveret._admin.job_filter import filter_of_arguments, undecided_text
 from leveret._admin.lookup import has_place
 from leveret._admin.names import without_suspects
 from leveret._admin.queues import has_some, known_queues
-from leveret._admin.search import Filter, all_jobs, filter_of_arguments
+from leveret._admin.search import Filter, all_jobs
 from leveret._admin.unfinished import unfinished_jobs
 from leveret._admin.wording import counted, first_of
 from leveret._base.clock import now
@@ -77,10 +77,7 @@ def _named(ids: list[str]) -> str:
 def choose(client: Client, meant: Filter, action: LongAction | None = None) -> Chosen:
     """Return the jobs with the filter's ids, or else search for those that match it.
 
-    Args:
-        client: The connection.
-        meant: Which jobs. With ids, its queues only say where to look, and its other fields do not count.
-        action: Counts the jobs found.
+    With ids, its queues only say where to look, and its other fields do not count. `action` counts the jobs found.
 
     Raises:
         NotFound: For a named queue that is not there.
@@ -213,7 +210,6 @@ class Erasures:
     """Follows the fact `erased`. One thread at a time may use it."""
 
     def __init__(self) -> None:
-        """Begin without having asked."""
         self._revision = 0
         self._last = ""
 

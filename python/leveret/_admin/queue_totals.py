@@ -10,18 +10,14 @@ from typing import TYPE_CHECKING
 from leveret._admin.names import as_reported, is_side_queue, is_suspects, main_queue
 from leveret._admin.queue_notes import notes_of
 from leveret._admin.queue_stats import with_held_jobs
-from leveret._admin.queues import Queue, beside, known_queues, maybe, oldest_wait, side_queues, with_pauses
-from leveret._admin.workers import busy_readers
+from leveret._admin.queues import Queue, QueueStats, beside, known_queues, maybe, oldest_wait, side_queues, with_pauses
+from leveret._admin.workers import WorkerReport, busy_readers
 from leveret._base.errors import NotFound
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from leveret._admin.queues import QueueStats
-    from leveret._admin.workers import WorkerReport
     from leveret._core import Client
-
-__all__ = ["QueueTotal", "Queues", "unread_queues", "with_busy_readers"]
 
 _SOON, _AGAIN = 2.0, 60.0
 """Seconds after which RabbitMQ is asked again for a queue that was not there: first soon, since a new user sends the
@@ -42,7 +38,6 @@ class Queues:
     """Reads the queues again and again. One thread at a time may use it."""
 
     def __init__(self) -> None:
-        """Start without any known queue."""
         self._asked: dict[str, tuple[float, float, int]] = {}
         """When to ask a broker that cannot list its queues for a queue and its parts, and how long to wait then.
 
@@ -51,13 +46,7 @@ class Queues:
         self._parts: dict[str, list[str]] = {}
 
     def rows(self, client: Client, names: Iterable[str], live: Sequence[WorkerReport] = ()) -> list[QueueTotal]:
-        """Return a row for each queue, by name.
-
-        Args:
-            client: The connection.
-            names: The queues to look for where the broker cannot list its own.
-            live: The reports of the workers that have not stopped.
-        """
+        """Return a row for each queue, by name. It looks for `names` where the broker cannot list its queues."""
         found = known_queues(client) if client.abilities().lists_queues else self._named(client, names)
         parts: dict[str, list[Queue]] = {}
         for queue in with_pauses(client, with_held_jobs(found, live)):

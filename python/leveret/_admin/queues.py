@@ -24,7 +24,8 @@ from leveret._admin.names import (
 )
 from leveret._admin.pauses import paused_queues
 from leveret._admin.queue_notes import notes_of
-from leveret._admin.queue_stats import QueueStats, with_held_jobs
+from leveret._admin.queue_stats import QueueStats as QueueStats  # noqa: PLC0414 - others import it from here
+from leveret._admin.queue_stats import with_held_jobs
 from leveret._admin.workers import workers
 from leveret._base.errors import NotFound
 
@@ -33,26 +34,6 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
     from leveret._structs import QueueCounts
-
-__all__ = [
-    "Queue",
-    "QueueStats",
-    "beside",
-    "check_exists",
-    "check_name",
-    "declare",
-    "family",
-    "has_some",
-    "known_queues",
-    "list_queues",
-    "maybe",
-    "oldest_wait",
-    "queues_to_search",
-    "shards",
-    "side_queues",
-    "stats_of",
-    "with_pauses",
-]
 
 _NAMED = 10
 """Queues named in an error."""
@@ -152,12 +133,7 @@ def maybe(client: Client, name: str, again: float = _AGAIN, *, is_read: bool = F
     """Return the statistics of a queue, or an empty list if it does not exist.
 
     RabbitMQ logs an error for each request for a missing queue, so there is none if the notes rule the queue out.
-
-    Args:
-        client: The connection.
-        name: The queue.
-        again: Seconds after which a missing queue is asked for again.
-        is_read: A worker says that it reads the queue, which counts for more than the notes.
+    That a worker says it `is_read` counts for more. A missing queue is asked for `again` after so many seconds.
     """
     if client.abilities().lists_queues:
         return _if_there(client, name)

@@ -5,15 +5,12 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING, Any, cast
 
-from leveret._admin.queues import has_some
+from leveret._admin.queues import QueueStats, has_some
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from leveret._admin.queues import QueueStats
     from leveret._core import Client
-
-__all__ = ["ahead"]
 
 _AT_ONCE = 16
 
@@ -21,9 +18,7 @@ _AT_ONCE = 16
 def ahead(client: Client, queues: Sequence[QueueStats]) -> Client:
     """Return a client that reads the first dead jobs of several queues in parallel when asked for one queue's.
 
-    Args:
-        client: The connection. It is returned unchanged if its broker reads dead jobs quickly.
-        queues: The statistics of the queues, in the order in which they will be read.
+    `queues` are in the order in which they will be read. A client whose broker reads dead jobs quickly stays as it is.
     """
     if not client.abilities().locks_dead_jobs:
         return client

@@ -14,12 +14,12 @@ from itertools import dropwhile, islice, takewhile
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from leveret._admin.calls import contains, part_of
-from leveret._admin.finished import jobs_of, record_pages
-from leveret._admin.job_filter import Filter, filter_of_arguments
-from leveret._admin.jobs import NEWEST, STATES, job_of, messages, page_for_all, records
+from leveret._admin.finished import Record, jobs_of, record_pages
+from leveret._admin.job_filter import Filter as Filter  # noqa: PLC0414 - others import it from here
+from leveret._admin.jobs import NEWEST, STATES, Job, Message, job_of, messages, page_for_all, records
 from leveret._admin.lookup import has_place
 from leveret._admin.names import main_queue
-from leveret._admin.queues import has_some, known_queues
+from leveret._admin.queues import QueueStats, has_some, known_queues
 from leveret._admin.read_ahead import ahead
 from leveret._admin.versions import of_version
 from leveret._admin.wording import joined
@@ -29,24 +29,7 @@ from leveret._jobs.states import FINAL
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from leveret._admin.finished import Record
-    from leveret._admin.jobs import Job, Message
-    from leveret._admin.queues import QueueStats
     from leveret._core import Client
-
-__all__ = [
-    "Filter",
-    "LeftOut",
-    "Page",
-    "Search",
-    "all_jobs",
-    "dead_records",
-    "filter_of_arguments",
-    "find_jobs",
-    "finished_jobs",
-    "list_jobs",
-    "unseen",
-]
 
 T = TypeVar("T")
 
@@ -117,14 +100,7 @@ class Search:
         return self._looked_at >= _AT_LEAST and time.monotonic() - self._found > self.patience
 
     def through(self, queue: str, state: str, of: int | None, items: Iterator[T]) -> Iterator[T]:
-        """Yield the items until the search is over.
-
-        Args:
-            queue: The queue that is searched.
-            state: The state of its jobs.
-            of: How many items there are.
-            items: Messages, or dead jobs.
-        """
+        """Yield the messages or dead jobs of a queue until the search is over. `of` is how many there are."""
         for looked_at, item in enumerate(items):
             if self.over:
                 self.left_out.append(LeftOut(queue, state, "time", looked_at, of))
@@ -259,13 +235,8 @@ def find_jobs(client: Client, meant: Filter, limit: int = 100, after: str = "", 
 
     Dead and finished jobs come newest first.
 
-    Args:
-        client: The connection.
-        meant: Which jobs.
-        limit: How many, at most.
-        after: `next` of an earlier page.
-        patience: The search ends when it has found nothing for so many seconds. With `contains` it ends after that time
-            in any case, so that the first matches can be shown.
+    The search ends when it has found nothing for `patience` seconds. With `contains` it ends after that time in any
+    case, so that the first matches can be shown.
 
     Raises:
         NotFound: For a named queue that is not there.

@@ -3,14 +3,10 @@
 An application may choose a job's id: `order-17`. At the broker that is `order-17/1`.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Sequence
 from typing import Any, Protocol, overload
-
-__all__ = ["Ids", "in_url", "is_made", "made_at", "shown_id", "split_id", "uuid_as_text", "with_slash"]
 
 _MOST_LINES = 1_048_576
 """Of a message."""
@@ -82,11 +78,9 @@ class Ids(Sequence[str]):
     __slots__ = ("_jobs",)
 
     def __init__(self, jobs: Sequence[_HasId]) -> None:
-        """Make it for a sequence of jobs."""
         self._jobs = jobs
 
     def __len__(self) -> int:
-        """Return the number of jobs."""
         return len(self._jobs)
 
     @overload
@@ -94,7 +88,6 @@ class Ids(Sequence[str]):
     @overload
     def __getitem__(self, index: slice, /) -> list[str]: ...
     def __getitem__(self, index: int | slice, /) -> str | list[str]:
-        """Return the id of one job, or those of a slice."""
         if isinstance(index, slice):
             return [job.id for job in self._jobs[index]]
         return self._jobs[index].id

@@ -4,13 +4,9 @@ Such an id is a UUIDv7 as any message's: 48 bits of time, and 74 bits that are r
 hash of the schedule's name, and 28 of all others, so that a job can tell whether it belongs to a schedule.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from random import getrandbits
 from uuid import UUID
-
-__all__ = ["TICK", "ZONE", "message_id", "shift_of", "tick_of"]
 
 TICK = "leveret-tick"
 """The header with the time, for jobs whose ids the application chooses."""
@@ -24,10 +20,7 @@ _NAMED = 46
 def message_id(schedule: str, tick: int, *, fresh: bool = False) -> str:
     """Return the id of the message with a job of a tick, which is given in milliseconds since 1970.
 
-    Args:
-        schedule: The schedule's name.
-        tick: The tick's time.
-        fresh: Return a new id each time. By default every worker gets the same id for a tick.
+    Every worker gets the same id for a tick. With `fresh`, the id is a new one each time.
     """
     if fresh:
         name = getrandbits(_NAMED)

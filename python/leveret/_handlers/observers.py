@@ -14,16 +14,13 @@ from typing import TYPE_CHECKING, Any, cast
 
 from leveret._base.errors import Reject, RetryAfter
 from leveret._base.job_ids import shown_id
-from leveret._options.settings import NO_POLICY
+from leveret._options.settings import NO_POLICY, Policy
 from leveret._tasks.current_job import CurrentJob
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from leveret._options.settings import Policy
     from leveret._tasks.middleware import Middleware
-
-__all__ = ["NativeAttempt", "NativeFailure", "flush", "flushes", "native_watchers", "refused", "watchers", "watching"]
 
 # leveret_outcome of leveret/abi.h.
 _SUCCEEDED = 0

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator, Sequence
+from contextlib import aclosing
 from itertools import accumulate
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, cast, overload
@@ -17,7 +18,6 @@ from leveret._base.job_ids import Ids, in_url, shown_id
 from leveret._jobs.states import JobState
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator
     from datetime import timedelta
 
     from leveret._core import Client
@@ -208,8 +208,6 @@ class Job(Generic[C]):
 
     async def watch_async(self, *, repeat: float | timedelta | None = None) -> AsyncGenerator[JobUpdate]:
         """Do what `watch` does, without blocking the event loop."""
-        from contextlib import aclosing
-
         from leveret._jobs.following import follow_async
 
         async with aclosing(follow_async(self._place, _repeat(repeat))) as changes:
@@ -410,17 +408,16 @@ class Jobs(Sequence[Job[C]]):
 
     def __iter__(self) -> Iterator[Job[C]]:
         """Iterate over the jobs in the order sent."""
-        if self._places is not None:
-            for message, line, _ in self._walk():
-                yield Job(self._outcomes, message, line)
-            return
-        for message, (_, jobs) in enumerate(self._outcomes.messages):
-            for line in range(1, jobs + 1):
-                yield Job(self._outcomes, message, line)
+        for message, line, _ in self._walk():
+            yield Job(self._outcomes, message, line)
 
     def _walk(self) -> Iterator[tuple[int, int, bool]]:
-        """Yield message and line of each job with an ordering key, and whether it is the last of its message."""
-        places = self._places or memoryview(b"").cast("I")
+        """Yield message and line of each job, and whether it is the last of its message."""
+        if (places := self._places) is None:
+            for message, (_, jobs) in enumerate(self._outcomes.messages):
+                for line in range(1, jobs + 1):
+                    yield message, line, line == jobs
+            return
         left = Counter(places[::2])
         for at in range(0, len(places), 2):
             message, line = places[at], places[at + 1]
@@ -504,7 +501,7 @@ class Jobs(Sequence[Job[C]]):
         outcomes = self._outcomes
         loop = asyncio.get_running_loop()
         deadline = None if limit is None else loop.time() + limit
-        for message, line, last in self._walk() if self._places is not None else _in_messages(outcomes):
+        for message, line, last in self._walk():
             left = None if deadline is None else max(0.0, deadline - loop.time())
             if outcomes.lacks(message):
                 await asyncio.to_thread(outcomes.look_ahead, message)
@@ -522,10 +519,3 @@ class Jobs(Sequence[Job[C]]):
     def __repr__(self) -> str:
         """Return the task and the number of jobs."""
         return f"<Jobs {self._outcomes.task} x{len(self)}>"
-
-
-def _in_messages(outcomes: Outcomes) -> Iterator[tuple[int, int, bool]]:
-    """Yield what `Jobs._walk` yields, for jobs without ordering keys."""
-    for message, (_, jobs) in enumerate(outcomes.messages):
-        for line in range(1, jobs + 1):
-            yield message, line, line == jobs

@@ -1,10 +1,6 @@
 """The states of a job, as `src/message/job_state.hpp` has them. `Job.state` explains each."""
 
-from __future__ import annotations
-
 from typing import Final, Literal, TypeAlias
-
-__all__ = ["FINAL", "FINISHED", "UNFINISHED", "UNSEEN", "WAITING", "JobState"]
 
 JobState: TypeAlias = Literal[
     "scheduled", "queued", "running", "parked", "succeeded", "dead", "expired", "cancelled", "pending", "unknown"

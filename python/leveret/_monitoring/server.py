@@ -16,8 +16,6 @@ from typing import TYPE_CHECKING, Any, cast
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["parse_address", "serve"]
-
 _PATIENCE = 1.0
 """Seconds in which the loop must respond."""
 _MOST_PORT = 65_535
@@ -86,9 +84,7 @@ class _Handler(BaseHTTPRequestHandler):
 def serve(address: str, metrics: Callable[[str], tuple[str, bytes]] | None = None) -> ThreadingHTTPServer:
     """Answer health checks on threads of this process until it exits.
 
-    Args:
-        address: See `parse_address`.
-        metrics: For a process without a worker: gives the type and the text of `/metrics` for a header `Accept`.
+    In a process without a worker, `metrics` gives the type and the text of `/metrics` for a header `Accept`.
 
     Raises:
         ValueError: If the address is invalid, or the server cannot listen on it.

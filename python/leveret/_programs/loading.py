@@ -9,13 +9,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from leveret._base.config import project_file
+from leveret._tasks.spec import Spec
+from leveret.app import App
 
 if TYPE_CHECKING:
     from types import ModuleType
 
-    from leveret.app import App
-
-__all__ = ["default_app", "if_in_src", "is_app", "load_app", "source_folder"]
 
 _LAST_LINES = 12
 """How many lines of a traceback are shown."""
@@ -48,9 +47,6 @@ def load_app(target: str) -> App:
     Raises:
         ValueError: If it can't be imported, or is not an app. The text has the end of the traceback and the path tried.
     """
-    from leveret._tasks.spec import Spec
-    from leveret.app import App
-
     Spec.imports_as_workers_do = True
     module, name = _parts(target)
     here = _look_here()
@@ -76,8 +72,6 @@ def load_app(target: str) -> App:
 
 def _name_of_app(target: str, module: ModuleType) -> str:
     """Return the name of a module's app. Raises ValueError if it has none, or several."""
-    from leveret.app import App
-
     apps = {
         name: value for name, value in vars(module).items() if issubclass(type(value), App)
     }  # not isinstance: it evaluates lazy objects
@@ -93,9 +87,6 @@ def source_folder(target: str) -> Path:
     """Return the folder that an app's module is imported from: the project's. Nothing is imported.
 
     For an installed package it is the package's own folder, because the parent folder contains other projects.
-
-    Args:
-        target: As `load_app` takes it.
 
     Raises:
         ValueError: If there is no such module. For a dotted name, only the top-level package is checked.

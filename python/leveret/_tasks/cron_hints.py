@@ -1,10 +1,6 @@
 """Hints for error messages: the schedule syntax of other programs, and what to write in Leveret instead."""
 
-from __future__ import annotations
-
 import re
-
-__all__ = ["remedy", "zone_remedy"]
 
 _HABITS = (
     (r"\b(cron_)?tz=", 'give the time zone apart from it: tz="Europe/Berlin", or --tz Europe/Berlin'),

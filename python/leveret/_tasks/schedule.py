@@ -10,35 +10,16 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 import msgspec
 
 from leveret._base.tick_ids import ZONE
-from leveret._tasks.cron import Cron, Every
+from leveret._tasks.cron import Cron, Every, When
 from leveret._tasks.middleware import outermost_package, that_define
-from leveret._tasks.registry import registry_of
+from leveret._tasks.registry import AnyApp, registry_of
 from leveret._tasks.spec import spec_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from leveret._core import Envelope
-    from leveret._tasks.cron import When
-    from leveret._tasks.registry import AnyApp
     from leveret._tasks.task import Args
-
-__all__ = [
-    "ANYBODYS",
-    "Definition",
-    "Group",
-    "Maker",
-    "application_of",
-    "check",
-    "checksum",
-    "decode",
-    "define",
-    "define_line",
-    "encode",
-    "fitting_name",
-    "given_name",
-    "package_of",
-]
 
 ANYBODYS = ""
 """The application name of schedules that any worker can send."""

@@ -1,7 +1,5 @@
 """Describes annotations in words, for `leveret worker --describe` and for errors. C++ uses the same words."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import json
@@ -9,8 +7,6 @@ import types
 import typing
 from collections import abc
 from typing import Any
-
-__all__ = ["fields_of", "type_words"]
 
 _PLAIN: dict[object, str] = {
     int: "integer",

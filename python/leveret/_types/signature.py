@@ -23,16 +23,6 @@ from leveret._types.encoding import to_builtins
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = [
-    "IS_BYTES",
-    "KINDS",
-    "Compiled",
-    "any_signature",
-    "compile_signature",
-    "hints_of",
-    "is_hashable",
-]
-
 _Check = typing.Callable[[bytes], "tuple[str, str] | None"]
 _DECIMAL = re.compile(rb'"-?[0-9][0-9.E+-]*"')
 _UNTYPED = describer_of(Any)
@@ -61,11 +51,7 @@ class Compiled(typing.NamedTuple):
 def compile_signature(function: Callable[..., Any], task: str, *, native: bool, typed: bool = True) -> Compiled:
     """Compile the signature of `function` for the task with this name.
 
-    Args:
-        function: The decorated function.
-        task: The task's name.
-        native: A C++ handler runs it, so names and defaults are converted to positions here.
-        typed: Whether to use the annotations.
+    For a `native` task, names and defaults are converted to positions here. Annotations count only if it is `typed`.
 
     Raises:
         ValueError: If a default of a native task cannot be sent.

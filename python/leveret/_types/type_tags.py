@@ -4,8 +4,6 @@ The value itself is plain JSON, which any program can read. Its type has what is
 or a tuple, its subclass, or a field that JSON leaves out. `leveret._types.describing` writes the types.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import typing
@@ -34,8 +32,6 @@ from leveret._types.objects import (
 from leveret._types.packed import as_lists, has_packed, is_packed, with_numbers
 from leveret._types.shapes import ARRAYS, NOTHING, OPEN, Shape, shape_of, shape_of_class
 
-__all__ = ["as_object", "parse", "read", "read_packed", "restore", "restored"]
-
 _log = logging.getLogger("leveret.worker")
 
 _ANNOTATED: Any = typing.Annotated
@@ -52,13 +48,7 @@ def parse(types: bytes) -> dict[str, dict[str, Any]]:
 
 
 def read(data: bytes, kind: Any, decode: Any) -> Any:
-    """Read an argument.
-
-    Args:
-        data: The value as JSON.
-        kind: Its type.
-        decode: Reads values without a type. It is the method of a decoder for the annotation.
-    """
+    """Read an argument from JSON. `decode` is the method of the annotation's decoder, for values without a type."""
     try:
         return restore(msgspec.json.decode(data), kind, _shape_of_decoder(decode.__self__))
     except Exception:

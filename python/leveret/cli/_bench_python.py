@@ -23,7 +23,7 @@ import click
 
 from leveret._admin.brokers import file_of
 from leveret._admin.purge import reset
-from leveret._admin.queues import stats_of
+from leveret._admin.queues import QueueStats, stats_of
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _common
 from leveret.cli.demo import demo_plugin
@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator, Sequence
     from pathlib import Path
 
-    from leveret._admin.queues import QueueStats
     from leveret._core import Client
     from leveret.app import App
 
@@ -292,13 +291,7 @@ def _queue(broker: Client) -> Generator[None]:
 
 
 def problem(counts: dict[str, Any], stats: QueueStats, number: int) -> str | None:
-    """Return why a worker's run is invalid; None if it ran every job once and the queue is empty.
-
-    Args:
-        counts: The worker's summary.
-        stats: The queue's statistics after the run.
-        number: The jobs that were sent.
-    """
+    """Return why a worker's run is invalid; None if it ran each of `number` jobs once and the queue is empty."""
     ended = {name: counts[name] for name in ("retried", "dead", "expired", "cancelled", "returned") if counts[name]}
     if counts["succeeded"] != number or ended:
         also = "".join(f", {count:,} {name}" for name, count in ended.items())
@@ -365,11 +358,7 @@ def _output(*words: str) -> str:
 
 
 def machine(folder: Path | None) -> dict[str, Any]:
-    """Return a description of the machine that was measured.
-
-    Args:
-        folder: Where the SQLite file is.
-    """
+    """Return a description of the machine that was measured. `folder` has the SQLite file."""
     from leveret import __version__, _core
     from leveret.cli.doctor import mount_of
 

@@ -7,19 +7,22 @@ import sys
 from contextlib import contextmanager, redirect_stdout
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 import click
 
 from leveret._admin.brokers import file_of, is_in_process
 from leveret._base import config
-from leveret._base.controls import escaped, plain
+from leveret._base.controls import escaped
+from leveret._base.controls import plain as plain  # noqa: PLC0414 - commands use it from here
 from leveret._base.durations import seconds_of
+from leveret._base.job_ids import with_slash
+from leveret._tasks.publishing import connection_of
+from leveret.errors import Error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator, Sequence
     from datetime import datetime
-    from typing import Self
 
     from leveret._admin.queues import Queue
     from leveret._core import Client
@@ -27,45 +30,6 @@ if TYPE_CHECKING:
     _Choice = click.Choice[str]
 else:
     _Choice = click.Choice  # not generic before click 8.2
-
-__all__ = [
-    "Names",
-    "Progress",
-    "Seconds",
-    "SqliteFile",
-    "Word",
-    "as_json",
-    "client",
-    "confirm",
-    "connected",
-    "count",
-    "count_option",
-    "emit",
-    "existing_broker",
-    "first_line",
-    "in_table",
-    "job_argument",
-    "job_ids",
-    "json_text",
-    "limit_option",
-    "names",
-    "names_option",
-    "package_folder",
-    "pause_text",
-    "plain",
-    "plain_lines",
-    "plain_url_option",
-    "point_in_time",
-    "print_table",
-    "queue_options",
-    "refuse_blanks",
-    "report",
-    "short_name",
-    "size",
-    "url_given",
-    "url_option",
-    "yes_option",
-]
 
 F = TypeVar("F", bound="Callable[..., Any]")
 
@@ -83,8 +47,6 @@ def _given_or_of_app(context: click.Context, _parameter: click.Parameter, url: s
     if url or context.resilient_parsing:
         return url
     from leveret._programs.loading import default_app, load_app
-    from leveret._tasks.publishing import connection_of
-    from leveret.errors import Error
 
     target = context.params.get("target") or config.lookup("app").value or default_app()
     default = file_of(config.url()) if target else None
@@ -175,7 +137,6 @@ class SqliteFile(click.Path):
     """The type of a SQLite file that exists."""
 
     def __init__(self) -> None:
-        """Make it."""
         super().__init__(exists=True, dir_okay=False, path_type=Path)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
@@ -215,6 +176,14 @@ def names(_context: click.Context, _parameter: click.Parameter, values: Sequence
 
 names_option = partial(click.option, multiple=True, callback=names, metavar="QUEUE")
 """Makes a repeatable option that takes names, usually those of queues."""
+app_option = partial(click.option, "--app", "target", envvar="LEVERET_APP", metavar="MODULE:NAME")
+"""Makes --app, with a help text."""
+
+
+def state_option(states: Sequence[str]) -> Callable[[F], F]:
+    """Return --state, which chooses among these."""
+    text = "Only jobs in this state; can be repeated."
+    return click.option("--state", "states", multiple=True, type=click.Choice(states), help=text)
 
 
 def url_given(url: str | None) -> str | None:
@@ -262,12 +231,7 @@ def shared_url(url: str | None) -> str:
 
 
 def client(url: str | None, *, must_exist: bool = False) -> Client:
-    """Open a broker.
-
-    Args:
-        url: As given by `--url`.
-        must_exist: Refuse a SQLite file that is not there instead of making it.
-    """
+    """Open a broker. With `must_exist`, a missing SQLite file is refused instead of created."""
     from leveret import _core
 
     url = shared_url(url)
@@ -316,8 +280,6 @@ def pause_text(queue: Queue) -> str:
 
 def job_ids(_context: click.Context, _parameter: click.Parameter, value: Any) -> Any:
     """Return ids of jobs as Leveret writes them: those out of URLs have no slash."""
-    from leveret._base.job_ids import with_slash
-
     return with_slash(value) if isinstance(value, str) else tuple(map(with_slash, value))
 
 
@@ -327,8 +289,7 @@ job_argument = click.argument("job", metavar="JOB", callback=job_ids)
 def refuse_blanks(*parameters: str) -> None:
     """Refuse empty values of the parameters that choose what a command changes. An unset variable gives one.
 
-    Args:
-        parameters: The names of the command's parameters. Those that it lacks are passed over.
+    Names that the command lacks are passed over.
     """
     context = click.get_current_context()
     for parameter in context.command.params:
@@ -371,6 +332,11 @@ def emit(value: dict[str, Any]) -> None:
 def report(url: str | None, facts: dict[str, Any], line: str, *, as_json: bool) -> None:
     """Print what a command has done at a broker: the facts as JSON, or a line for people."""
     print(json_text({"url": shown_url(url), **facts}) if as_json else plain(line))
+
+
+def print_result(facts: dict[str, Any], text: str, *, as_json: bool) -> None:
+    """Print the facts as JSON, or a text for people as it is."""
+    print(json_text(facts) if as_json else text)
 
 
 def short_name(worker: str) -> str:

@@ -6,13 +6,13 @@ import sys
 import time
 from contextlib import redirect_stdout
 from functools import wraps
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from leveret._admin.calls import is_named
 from leveret._admin.job_filter import undecided_text
-from leveret._admin.search import Filter
+from leveret._admin.search import Filter, Search
 from leveret._base import config
 from leveret._base.durations import seconds_of
 from leveret.cli import _common
@@ -21,29 +21,20 @@ from leveret.errors import Error
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from leveret._admin.search import Search
 
-F = TypeVar("F", bound="Callable[..., Any]")
-
-_PATIENCE = 1.0
-
-
-def patience_option(function: F) -> F:
-    """Add --patience."""
-    return click.option(
-        "--patience",
-        type=_common.Seconds(0.0, 86_400.0),
-        default=_PATIENCE,
-        show_default=True,
-        metavar="DURATION",
-        help="Stop the search when it has found nothing for this time.",
-    )(function)
-
-
-def waits_for_option(function: F) -> F:
-    """Add --waits-for."""
-    text = "Only parked jobs that wait for this: answer, children, sleep, limit, or with a name, as in answer:approved."
-    return click.option("--waits-for", metavar="WHAT", help=text)(function)
+patience_option = click.option(
+    "--patience",
+    type=_common.Seconds(0.0, 86_400.0),
+    default=1.0,
+    show_default=True,
+    metavar="DURATION",
+    help="Stop the search when it has found nothing for this time.",
+)
+waits_for_option = click.option(
+    "--waits-for",
+    metavar="WHAT",
+    help="Only parked jobs that wait for this: answer, children, sleep, limit, or with a name, as in answer:approved.",
+)
 
 
 def _ago(_context: click.Context, parameter: click.Parameter, value: str | None) -> int | None:

@@ -8,13 +8,12 @@ import threading
 from contextlib import suppress
 from importlib.util import cache_from_source
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Self
 
 from leveret._programs.loading import is_app, source_folder
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
-    from typing import Self
 
 _IGNORED = {"__pycache__", "node_modules", "site-packages", "venv"}
 """Directories without the user's own sources. Those whose names begin with a dot (.venv, .git) are ignored, too."""
@@ -60,11 +59,7 @@ def _seen(path: Path, folder: Path) -> bool:
 
 
 def sources(targets: Sequence[str], folders: Sequence[str]) -> Sources:
-    """Return what a worker's sources are.
-
-    Args:
-        targets: Apps (`module:name`) and plugins (files).
-        folders: Folders to watch instead of those that the apps are imported from.
+    """Return the sources of apps and plugins. `folders` replace those that the apps are imported from.
 
     Raises:
         ValueError: For an app, a plugin or a folder that is not there.
@@ -94,11 +89,7 @@ class Watcher:
     """Collects changes of sources on threads of its own, from the beginning of a `with` block to its end."""
 
     def __init__(self, watched: Sources, wake: Callable[[], None]) -> None:
-        """Prepare.
-
-        Args:
-            watched: What counts.
-            wake: Called from another thread when there is something to `take`.
+        """Prepare. Another thread calls `wake` when there is something to `take`.
 
         Raises:
             ValueError: If the package that watches is not installed.

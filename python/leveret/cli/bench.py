@@ -1,19 +1,16 @@
 """`leveret bench`: rates of publishing and draining on this machine."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 
 import click
 
+from leveret import _core
 from leveret._admin.purge import reset
 from leveret._structs import WorkerOptions
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _common
 from leveret.cli.demo import demo_plugin, print_rates, rate, throwaway_url
-
-__all__ = ["command"]
 
 QUEUE = "leveret-bench"
 PATIENCE = 3600.0
@@ -88,7 +85,6 @@ def _python(url: str | None, jobs: int, rounds: int, threads: int, results: str,
 def run(url: str, plugin: str, number: int, threads: int, shards: int, *, results: bool) -> dict[str, Any]:
     """Measure; raise ClickException if the worker did not run every job."""
     import leveret
-    from leveret import _core
 
     # Shards stay when a run is over, and workers would find them.
     queue = QUEUE if shards == 1 else f"{QUEUE}-{shards}"

@@ -1,7 +1,5 @@
 """`leveret build`."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil
@@ -13,9 +11,6 @@ import click
 
 from leveret.cli import _common, config
 from leveret.cli._describe import tasks_of_plugins
-
-__all__ = ["command"]
-
 
 _PLUGIN: tuple[str, ...] = (
     "-fPIC",

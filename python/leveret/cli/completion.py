@@ -1,13 +1,9 @@
 """`leveret completion`."""
 
-from __future__ import annotations
-
 import click
 from click.shell_completion import get_completion_class
 
 from leveret.cli import _common
-
-__all__ = ["command"]
 
 _SHELLS = ("bash", "zsh")
 
@@ -21,7 +17,4 @@ def command(ctx: click.Context, shell: str, as_json: bool) -> None:
     kind = get_completion_class(shell)
     assert kind is not None  # noqa: S101 - click has both
     source = kind(ctx.find_root().command, {}, "leveret", "_LEVERET_COMPLETE").source()
-    if as_json:
-        _common.emit({"shell": shell, "script": source})
-    else:
-        print(source)
+    _common.print_result({"shell": shell, "script": source}, source, as_json=as_json)

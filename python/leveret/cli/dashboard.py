@@ -13,13 +13,12 @@ import click
 from leveret._admin.brokers import file_of, is_in_process
 from leveret._base.config import text_of
 from leveret._tasks.publishing import connection_of
+from leveret.app import App
 from leveret.cli import _common
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from wsgiref.types import WSGIEnvironment
-
-__all__ = ["command"]
 
 _PASSWORD = "LEVERET_DASHBOARD_PASSWORD"  # noqa: S105 - the name of a variable
 
@@ -69,7 +68,6 @@ def command(
     """
     from leveret import logs
     from leveret._programs.loading import load_app
-    from leveret.app import App
     from leveret.dashboard import serve
 
     if target is None:

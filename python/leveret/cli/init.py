@@ -1,7 +1,5 @@
 """`leveret init`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path
@@ -9,8 +7,6 @@ from pathlib import Path
 import click
 
 from leveret.cli import _common
-
-__all__ = ["command"]
 
 _PYPROJECT = """[project]
 name = "NAME"

@@ -1,7 +1,5 @@
 """`leveret inspect`."""
 
-from __future__ import annotations
-
 import time
 
 import click
@@ -10,8 +8,6 @@ from leveret._admin.workers import workers
 from leveret._base.config import if_on_other_file
 from leveret._base.durations import duration
 from leveret.cli import _common
-
-__all__ = ["command"]
 
 
 @click.group("inspect", epilog="Example: leveret inspect workers --json")

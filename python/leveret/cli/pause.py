@@ -1,15 +1,11 @@
 """`leveret pause`."""
 
-from __future__ import annotations
-
 import sys
 
 import click
 
 from leveret.cli import _common
 from leveret.errors import NotFound
-
-__all__ = ["command"]
 
 
 @click.command("pause", epilog="Example: leveret pause mail --until '2027-01-04T09:00 Europe/Berlin'")

@@ -1,7 +1,5 @@
 """`leveret purge`."""
 
-from __future__ import annotations
-
 import click
 
 from leveret._admin.purge import Purged, purge, purge_dead
@@ -9,8 +7,6 @@ from leveret._admin.queues import check_exists
 from leveret._admin.wording import counted
 from leveret.cli import _common
 from leveret.cli._progress import interruption, long_action
-
-__all__ = ["command"]
 
 
 @click.command("purge", epilog="Example: leveret purge native --dead --yes")

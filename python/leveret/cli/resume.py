@@ -1,12 +1,8 @@
 """`leveret resume`."""
 
-from __future__ import annotations
-
 import click
 
 from leveret.cli import _common
-
-__all__ = ["command"]
 
 
 @click.command("resume", epilog="Example: leveret resume mail")

@@ -1,15 +1,11 @@
 """`leveret retention`, and its check in `leveret doctor`."""
 
-from __future__ import annotations
-
 import click
 
 from leveret._admin.result_cap import read_cap, set_cap
 from leveret._base.config import bytes_of
 from leveret._base.errors import PublishRefused
 from leveret.cli import _common
-
-__all__ = ["command", "status"]
 
 
 @click.command("retention", epilog="Example: leveret retention --cap 10GiB")

@@ -11,22 +11,18 @@ import msgspec
 
 from leveret import _core
 from leveret._base.durations import seconds_of
-from leveret._tasks.cron import cron, every
+from leveret._tasks.cron import When, cron, every
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.schedule import define, define_line
 from leveret.app import App
 from leveret.cli import _common
-from leveret.schedules.control import schedule_as_json, store
+from leveret.schedules.control import Schedule, schedule_as_json, store
 from leveret.schedules.troubles import troubles
 
 if TYPE_CHECKING:
     from collections.abc import Generator
     from datetime import datetime
 
-    from leveret._tasks.cron import When
-    from leveret.schedules.control import Schedule
-
-__all__ = ["command"]
 
 _MOST_ROWS = 500
 _USAGE = 2
@@ -129,13 +125,7 @@ def _when(text: str, tz: str | None) -> When:
 @click.option("--tz", metavar="ZONE", help="The time zone of a cron expression: Europe/Berlin. Default: UTC.")
 @click.option("--kwargs", metavar="JSON", help="Named arguments, in addition to ARGS_JSON: an object.")
 @click.option("--queue", help="The queue to send to. Default: the task's own.")
-@click.option(
-    "--app",
-    "target",
-    envvar="LEVERET_APP",
-    metavar="MODULE:NAME",
-    help="The app that has TASK. Default: tasks:app, if there is a tasks.py here.",
-)
+@_common.app_option(help="The app that has TASK. Default: tasks:app, if there is a tasks.py here.")
 @_common.url_option
 @_common.as_json
 def _add(
@@ -177,10 +167,7 @@ def _add(
 
 
 def _tell(app: App, text: str, facts: dict[str, Any], *, as_json: bool) -> None:
-    if as_json:
-        _common.emit({"url": app.url, **facts})
-    else:
-        print(_common.plain(text))
+    _common.print_result({"url": app.url, **facts}, _common.plain(text), as_json=as_json)
 
 
 @command.command("remove", epilog="Example: leveret schedules remove reminders")

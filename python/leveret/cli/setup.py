@@ -1,19 +1,16 @@
 """`leveret setup`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click
 
+from leveret import _core
 from leveret._admin.brokers import kind_of
 from leveret._admin.names import suspects_queue
 from leveret._admin.postgresql import Database, database_of
 from leveret._admin.queues import check_name, declare
 from leveret.cli import _common, _policies, _store_owner
 from leveret.cli.doctor import rabbitmq_version
-
-__all__ = ["command"]
 
 _OF_OTHERS = (
     "If a program without Leveret declares one of these queues, name that with --external-queue instead, or let the "
@@ -69,8 +66,6 @@ def command(
     On RabbitMQ it shows queues and policies, and asks before it creates them. Without the management plugin it prints
     the rabbitmqctl commands for the policies. From then on, a SQL store keeps the retries, delayed jobs and dead jobs.
     """
-    from leveret import _core
-
     chosen = _common.shared_url(address or url)
     db, is_rabbitmq = database_of(chosen), kind_of(chosen) == "rabbitmq"
     roles = {"reader": list(reader), "sender": list(sender), "worker": list(worker)}

@@ -15,8 +15,6 @@ from leveret.dashboard.errors import Refused
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable
 
-__all__ = ["Shared", "SharedAnswers"]
-
 T = TypeVar("T")
 
 _SECONDS = 2.0
@@ -30,11 +28,7 @@ class Shared(Generic[T]):
     """One cached answer. Failures are cached too, so that a broker in trouble is not asked more often."""
 
     def __init__(self, read: Callable[[], T]) -> None:
-        """Make it.
-
-        Args:
-            read: Computes the answer.
-        """
+        """Take the function that computes the answer."""
         self._read = read
         self._lock = threading.Lock()
         self._until = 0.0
@@ -74,7 +68,6 @@ class SharedAnswers(Generic[T]):
     """Answers to different questions."""
 
     def __init__(self) -> None:
-        """Make it."""
         self._lock = threading.Lock()
         self._answers: OrderedDict[Hashable, Shared[T]] = OrderedDict()
 

@@ -1,15 +1,11 @@
 """A job's arguments, headers and result as texts: a browser would round large integers."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any, cast
 
 from leveret._admin.calls import named
 from leveret._admin.wording import shortened
-
-__all__ = ["with_texts"]
 
 _SHORT = 120
 """Characters of arguments in a list."""

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from leveret.errors import Error, NotFound, Unsupported
+
 if TYPE_CHECKING:
     from threading import Thread
-
-__all__ = ["Refused", "status_of"]
 
 
 class Refused(Exception):  # noqa: N818 - it is an answer
     """Ends a request with a status and a sentence."""
 
     def __init__(self, status: int, text: str) -> None:
-        """Make it."""
         super().__init__(text)
         self.status = status
         self.asking: Thread | None = None
@@ -23,8 +22,6 @@ class Refused(Exception):  # noqa: N818 - it is an answer
 
 def status_of(error: Exception) -> int | None:
     """Return the status for an error of the package; None for an unexpected error."""
-    from leveret.errors import Error, NotFound, Unsupported
-
     if isinstance(error, Refused):
         return error.status
     if isinstance(error, NotFound):

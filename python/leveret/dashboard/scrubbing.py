@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from leveret.dashboard.broker import Broker
     from leveret.dashboard.history import History
 
-__all__ = ["Scrubber"]
-
 _LATE = 15.0
 """Seconds after an erasure in which a worker's report may still bring an error of one of its jobs."""
 _PAGE = 500
@@ -28,7 +26,6 @@ class Scrubber:
     """Follows the erasures at a broker. Any thread may use it."""
 
     def __init__(self, broker: Broker, history: History) -> None:
-        """Make it."""
         self._broker = broker
         self._history = history
         self._lock = threading.Lock()

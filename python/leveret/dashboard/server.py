@@ -5,14 +5,10 @@ from __future__ import annotations
 import socket
 import threading
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 if TYPE_CHECKING:
-    from typing import Self
-
     from leveret.dashboard.wsgi import Site
-
-__all__ = ["Server"]
 
 _THREADS = 8
 _SILENT = 60

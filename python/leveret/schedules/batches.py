@@ -10,23 +10,19 @@ so that a new leader sends the same message again. On a broker without keys both
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from leveret._base.tick_ids import message_id
-from leveret.schedules.state import Burst
+from leveret.schedules.state import Burst, State
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
-    from typing import TypeAlias
 
     from leveret._tasks.cron import When
     from leveret._tasks.schedule import Definition
-    from leveret.schedules.state import State
 
     _Route: TypeAlias = tuple[str, str, int, str, int, bool]
     """The fields of their definitions that the jobs of one message have in common."""
-
-__all__ = ["Entry", "Packet", "Sending", "by_name", "pack"]
 
 _MESSAGES = 100
 _MOST_BYTES = 64 << 10
@@ -96,12 +92,7 @@ def by_name(bursts: Iterable[Iterable[Burst]]) -> dict[str, Burst]:
 
 
 def pack(sending: Iterable[Sending], noted: Mapping[str, Burst]) -> list[Packet]:
-    """Put jobs into messages.
-
-    Args:
-        sending: The jobs.
-        noted: The messages that another leader was about to send, or this one, by the names of their schedules.
-    """
+    """Put jobs into messages. `noted` has those that this leader or another was about to send, by schedule."""
     packets: list[Packet] = []
     together: dict[tuple[str, int, _Route], list[Sending]] = {}
     for each in sending:

@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
-__all__ = ["PART", "Change", "Fact", "Facts", "split"]
-
 Fact: TypeAlias = tuple[str, bytes | None, int]
 """A name, its value or None if it was removed, and the revision."""
 Change: TypeAlias = tuple[str, bytes | None]
@@ -32,7 +30,6 @@ class Facts:
     """The facts whose names have some prefixes, as they were last read or written."""
 
     def __init__(self, *prefixes: str) -> None:
-        """Start without any."""
         self._prefixes = prefixes
         self._revision = 0
         self._all_at = 0.0

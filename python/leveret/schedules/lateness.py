@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._tasks.schedule import Definition, Group
 
-__all__ = ["LateSchedules"]
-
 _MOST_LOOKS = 100
 """How many messages are looked up at the broker at a time."""
 
@@ -25,7 +23,6 @@ class LateSchedules:
     """Tells how late schedules are. It reads only what has changed since the last call. For one thread at a time."""
 
     def __init__(self, client: Client) -> None:
-        """Make it for the broker of a client."""
         self.client = client
         self.known = Known()
         """The schedules, as of the last call."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from secrets import token_hex
 from typing import TYPE_CHECKING
 
@@ -15,8 +15,8 @@ from leveret._admin.retention import OldDead
 from leveret._base import clock
 from leveret._base.django_care import care
 from leveret._tasks.publishing import connection_of
-from leveret._tasks.registry import registry_of
-from leveret._tasks.schedule import ANYBODYS, Group, decode, encode
+from leveret._tasks.registry import AnyApp, registry_of
+from leveret._tasks.schedule import ANYBODYS, Definition, Group, decode, encode
 from leveret.errors import Closed, Error
 from leveret.schedules.declared import Declared, defined, store_table
 from leveret.schedules.facts import Facts
@@ -30,13 +30,8 @@ from leveret.schedules.versions import Versions
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
-    from contextvars import Context
 
     from leveret._core import Client
-    from leveret._tasks.registry import AnyApp
-    from leveret._tasks.schedule import Definition
-
-__all__ = ["ROLE", "Keeper", "TestKeeper", "Thread", "keep"]
 
 ROLE = "schedules"
 _STEP = 1.0
@@ -51,12 +46,7 @@ class Keeper:
     """Keeps the schedules of some apps, on the thread that calls `run`."""
 
     def __init__(self, apps: Sequence[AnyApp], client: Client, context: Context | None = None) -> None:
-        """Read what the apps declare.
-
-        Args:
-            apps: The apps.
-            client: The connection.
-            context: The context variables of the apps' lifespans, if this process has entered them.
+        """Read what the apps declare. `context` is that of their lifespans, if this process has entered them.
 
         Raises:
             TypeError, ValueError: If a schedule is invalid.

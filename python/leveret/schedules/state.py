@@ -27,55 +27,20 @@ from __future__ import annotations
 
 import logging
 from secrets import token_hex
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 
 from leveret._admin.pauses import PURGED
 from leveret._base import clock
-from leveret._tasks.schedule import Group, decode
-from leveret.schedules.facts import PART
+from leveret._tasks.schedule import Definition, Group, decode
+from leveret.schedules.facts import PART, Change, Fact
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
-    from typing import TypeAlias
-
-    from leveret._tasks.schedule import Definition
-    from leveret.schedules.facts import Change, Fact
 
     _Chosen: TypeAlias = tuple[Definition, Group]
     """An active schedule, and where it comes from."""
-
-__all__ = [
-    "ADDED",
-    "ALIVE",
-    "ANSWERED_IN",
-    "ASKS",
-    "BURSTS",
-    "CALL",
-    "FORGOTTEN",
-    "GROUPS",
-    "KNOWN",
-    "PAUSES",
-    "ROLES",
-    "RUNS",
-    "SEED",
-    "SILENT",
-    "STATES",
-    "TICKS",
-    "TROUBLES",
-    "WITNESS",
-    "Ask",
-    "Burst",
-    "Bursts",
-    "Known",
-    "Pause",
-    "State",
-    "States",
-    "Witness",
-    "roll_call",
-    "version_of",
-]
 
 FORGOTTEN = 600_000
 """Milliseconds after which a schedule in code is removed if no worker declares it any more."""
@@ -206,7 +171,6 @@ class Known:
     """The parsed facts about schedules."""
 
     def __init__(self) -> None:
-        """Start without any facts."""
         self.groups: dict[str, Group] = {}
         """Those of code and of tables."""
         self.added: dict[str, Group] = {}

@@ -13,7 +13,7 @@ import msgspec
 
 from leveret._base.django_care import care
 from leveret._tasks.registry import registry_of
-from leveret._tasks.schedule import Group, application_of, decode
+from leveret._tasks.schedule import Definition, Group, application_of, decode
 from leveret.schedules.declared import defined, table_changes
 from leveret.schedules.state import GROUPS, TROUBLES
 
@@ -22,10 +22,7 @@ if TYPE_CHECKING:
     from contextvars import Context
 
     from leveret._tasks.registry import AnyApp, Row
-    from leveret._tasks.schedule import Definition
     from leveret.schedules.facts import Change, Facts
-
-__all__ = ["Table"]
 
 _EVERY = 3.0
 _LIMIT = 30.0
@@ -122,10 +119,7 @@ class Table:
     def look(self, facts: Facts, now: int, *, was_read: bool) -> list[Change]:
         """Read the table again after a few seconds, and return the changes that the stored rows need.
 
-        Args:
-            facts: What is stored.
-            now: The time.
-            was_read: Whether another worker has read the table lately.
+        `was_read` says whether another worker has read the table lately.
         """
         if self._trusts_stored is None:
             self._trusts_stored, self._worked = was_read, time.monotonic()

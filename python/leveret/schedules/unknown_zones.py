@@ -1,15 +1,6 @@
 """Schedules whose times this machine cannot compute, for example because it lacks a newer time zone."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
-from leveret._tasks.cron import Cron
-
-if TYPE_CHECKING:
-    from leveret._tasks.cron import When
-
-__all__ = ["NEVER", "Unknown", "known_or_not"]
+from leveret._tasks.cron import Cron, When
 
 NEVER = 253_402_300_799_000
 """The end of the year 9999, in milliseconds since 1970."""
