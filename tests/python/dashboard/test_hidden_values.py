@@ -60,7 +60,7 @@ def check_hidden(app, folder, *ids, hide=("token",)):
 @pytest.mark.parametrize("knows_tasks", [True, False])
 @pytest.mark.parametrize("how", ["raise", "each", "result"])
 def test_a_job_of_a_batch_task_does_not_show_its_neighbours(app, tmp_path, how, knows_tasks):
-    @app.batch_task(size=2, wait=60, max_retries=1, backoff=3600)
+    @app.batch_task(size=2, wait=60, max_retries=1, backoff=lambda _: 3600)
     def log_in(logins: list[Login]) -> list[str]:
         if how == "raise":
             raise ValueError(logins)

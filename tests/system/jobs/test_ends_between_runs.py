@@ -24,7 +24,7 @@ class Site(leveret.Middleware):
         self.app = leveret.App(url, results=results, middleware=[self], keep_finished=3600, name=self.queue)
         self.ran, self.ends, self.error = {}, {}, None
 
-        @self.app.task(name="work", queue=self.queue, backoff=3600)
+        @self.app.task(name="work", queue=self.queue, backoff=lambda _: 3600)
         def work(how: str) -> None:
             job = leveret.current_job()
             self.ran[job.id] = datetime.now(UTC)

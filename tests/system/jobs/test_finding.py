@@ -43,7 +43,7 @@ def test_the_commands_know_a_job_that_waits_for_its_next_attempt(node, url_on):
     url = f"{node.url}?results={url_on('sqlite')}"
     with leveret.App(url) as app:
 
-        @app.task(queue=f"finding-{uuid.uuid4().hex[:12]}", backoff=(3600, 3600))
+        @app.task(queue=f"finding-{uuid.uuid4().hex[:12]}", backoff=lambda _: 3600)
         def ship(order: int) -> None:
             raise ConnectionError(order)
 
