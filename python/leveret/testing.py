@@ -40,7 +40,7 @@ from leveret._base.blocking import without_loop_warning
 from leveret._base.clock import told_by
 from leveret._base.durations import milliseconds, moment
 from leveret._handlers.ended_hooks import ENDED_TASK
-from leveret._handlers.handler import Handlers
+from leveret._handlers.handler import Handlers, seeded
 from leveret._structs import WorkerOptions
 from leveret._tasks.publishing import connection_of
 from leveret._testing.runs import Runs
@@ -168,6 +168,8 @@ class Engine:
         Raises:
             ValueError: If there is no task to run, or another engine of this process is running.
         """
+        from random import Random
+
         from leveret import _core
         from leveret._tasks.registry import ordered_queues
         from leveret.schedules.leader import TestKeeper
@@ -208,6 +210,8 @@ class Engine:
             self._keeper = TestKeeper(self._app, worker.wall(), handlers.context)
             self._connection.engine_thread = threading.get_ident()
             stack.callback(setattr, self._connection, "engine_thread", 0)
+            seeded.append(Random(self._seed).uniform)  # noqa: S311 - no secret
+            stack.callback(seeded.clear)
             _started.append(self)
             stack.callback(_started.clear)
             self._stack = stack.pop_all()

@@ -397,6 +397,10 @@ def _not_counted(verdict: Verdict, retry_count: int) -> Verdict:
     return Verdict(RETRY_AFTER, text, delay, (following or NextAttempt())._replace(charged=False, asked=True))
 
 
+seeded: list[Callable[[float, float], float]] = []
+"""What a running test engine has in place of `random.uniform`."""
+
+
 def delay_of(policy: Policy, failures: int) -> int:
     """Return the delay in milliseconds that a task's own backoff gives after this many failures."""
     import random
@@ -407,7 +411,7 @@ def delay_of(policy: Policy, failures: int) -> int:
     base, cap = typing.cast("tuple[float, float]", backoff)
     longest = min(cap, base * 2.0 ** min(failures - 1, 64))
     # A random delay, as in the workers' own backoff, so that jobs that failed together are not retried together.
-    return round(random.uniform(0, longest) * 1000)  # noqa: S311 - no secret
+    return round((seeded[0] if seeded else random.uniform)(0, longest) * 1000)
 
 
 def _end_early(app: AnyApp, stop: Callable[[], None] | None, error: BaseException | None) -> None:

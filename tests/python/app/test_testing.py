@@ -77,8 +77,9 @@ def test_time_passes_when_told(shop: leveret.App, leveret_engine: Callable[..., 
     assert job.result(0) == 1
 
 
-def test_the_same_seed_leads_to_the_same_times(shop: leveret.App) -> None:
-    @shop.task(max_retries=20)
+@pytest.mark.parametrize("settings", [{}, {"backoff": 10}])
+def test_the_same_seed_leads_to_the_same_times(shop: leveret.App, settings: dict[str, int]) -> None:
+    @shop.task(max_retries=20, **settings)
     def flaky() -> None:
         times[-1].append(engine.now)
         raise OSError
