@@ -11,6 +11,7 @@ from hypothesis import HealthCheck, Phase, settings
 from hypothesis.internal.conjecture import providers
 from leveret import _core
 from leveret._structs import WorkerOptions
+from leveret._tasks.publishing import including
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -32,6 +33,15 @@ assert callable(providers._get_local_constants)  # noqa: SLF001
 providers._get_local_constants = lambda: providers._local_constants  # noqa: SLF001 - they stay empty
 
 PLUGIN = str(Path(leveret.__file__).parent / "plugins/demo.so")
+
+
+@pytest.fixture(autouse=True)
+def _forget_apps() -> Iterator[None]:
+    """Hides a test's apps from later tests, which would otherwise find them until the garbage is collected."""
+    before = set(including)
+    yield
+    for app in set(including) - before:
+        del including[app]
 
 
 @pytest.fixture

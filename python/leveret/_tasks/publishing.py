@@ -226,13 +226,14 @@ class Connected(Protocol):
 connection_of: Callable[[Connected], SendingConnection] = attrgetter("_connection")
 """Returns the connection of an `App`."""
 
-including: weakref.WeakSet[Connected] = weakref.WeakSet()
-"""The apps of this process."""
+including: weakref.WeakKeyDictionary[Connected, list[str]] = weakref.WeakKeyDictionary()
+"""The apps of this process, and the modules that each includes."""
 
 
-def load_all() -> None:
-    """Import the modules that this process's apps include, so that a task of `leveret.task` finds its app."""
-    for app in sorted(including, key=lambda each: connection_of(each).is_closed):  # open ones get the tasks
+def load_all(module: str) -> None:
+    """Load the open apps that include a module, or else all apps, so that its tasks find theirs."""
+    apps = including.copy()
+    for app in [each for each in apps if module in apps[each] and not connection_of(each).is_closed] or apps:
         app.load()
 
 

@@ -110,7 +110,7 @@ class Registry:
         for module in self._include:
             if not isinstance(module, str) or module in sys.modules:
                 self._bind(app, module if isinstance(module, str) else module.__name__)
-        including.add(app)
+        including[app] = [each if isinstance(each, str) else each.__name__ for each in self._include]
 
     def load(self, app: Connected) -> None:
         """Import the included modules, and give the app their tasks. Raises as `App.load`."""

@@ -120,7 +120,7 @@ class Spec:
         """Return the app's connection. Raises Unsupported if there is no app."""
         app = self.app
         if app is None:
-            load_all()
+            load_all(self.function.__module__)
             app = self.app
         if app is None:
             module = self.function.__module__

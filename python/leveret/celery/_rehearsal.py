@@ -51,7 +51,7 @@ class Rehearsal(Broker):
 
     def declare(self, native: leveret.App, known: dict[str, Any] | None = None) -> None:
         """Declare the tasks in an app that the rest of the process does not see."""
-        including.discard(native)
+        including.pop(native, None)
         super().declare(native, known)
 
     def check_send(self, signature: Any, *, is_final: bool = False, waits: bool = False) -> None:

@@ -8,7 +8,6 @@ import sys
 
 import leveret
 import pytest
-from leveret._tasks.publishing import including
 from leveret._tasks.spec import spec_of
 from leveret.testing import Engine
 
@@ -26,10 +25,8 @@ def module(tmp_path, monkeypatch):
     name = f"factory_{tmp_path.name}"
     (tmp_path / f"{name}.py").write_text(TASKS)
     monkeypatch.syspath_prepend(tmp_path)
-    before = set(including)
     yield name
     sys.modules.pop(name, None)
-    including.intersection_update(before)  # or later tests would load these apps
 
 
 def create_app(module, queue, **options):
@@ -65,6 +62,14 @@ def test_a_module_that_is_imported_late_belongs_to_the_open_app(module):
         where = importlib.import_module(module).where
         where.send()
         assert where.app is app
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_a_send_does_not_load_the_modules_of_another_app(module, is_closed):
+    with create_app("missing", "other") as other, create_app(module, "own"):
+        if is_closed:
+            other.close()
+        assert importlib.import_module(module).where.send().queue == "own"
 
 
 def test_a_task_does_not_hold_the_senders_that_the_program_has_dropped(module):
