@@ -255,6 +255,22 @@ def test_a_replay_takes_a_free_id_for_one_of_its_dead_jobs(site):
     assert (site.ran, site.args("dead")) == ([1], [(2,)])
 
 
+@on("rabbitmq+redis")
+def test_the_oldest_dead_job_gets_the_id_although_a_later_one_has_overtaken_it(site, node):
+    site.refund.send(1)
+    site.work_until(1, "dead")
+    with pika.BlockingConnection(pika.URLParameters(node.url)) as connection:  # renews the queue, as a list does
+        channel = connection.channel()
+        channel.confirm_delivery()
+        method, properties, body = next(channel.consume(f"{site.queue}.dead"))
+        channel.basic_ack(method.delivery_tag)
+        channel.cancel()
+        site.refund.send(2)
+        site.app.worker(queues=[site.queue]).run_until_idle(PATIENCE)
+        channel.basic_publish("", f"{site.queue}.dead", body, properties)
+    assert (site.replay(), site.args("dead")) == ((1, 1), [(2,)])
+
+
 def test_an_earlier_success_and_an_idempotency_key_hold_up_no_replay(site):
     site.finish(site.refund.send(1))
     site.is_down = True

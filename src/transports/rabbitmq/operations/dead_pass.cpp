@@ -14,13 +14,16 @@
 #include <chrono>
 #include <deque>
 #include <iterator>
+#include <map>
 #include <memory>
 #include <optional>
 #include <unordered_map>
 #include <unordered_set>
 #include <utility>
 
+#include "codec/id_since.hpp"
 #include "message/queue_names.hpp"
+#include "transports/stored_jobs.hpp"
 
 namespace leveret::core::rabbitmq {
 namespace {
@@ -200,11 +203,14 @@ class dead_pass final : public channel_events, public std::enable_shared_from_th
       bytes += revised_[count].bytes;
     }
     unconfirmed_ = 1;
+    // The oldest job gets a shared id. It may not be the first: a job that dies during a renewal overtakes older ones.
+    std::multimap<unix_ms, dead_fate*> by_age;
     for (std::size_t i = 0; i < count; ++i) {
       for (auto& [job, fate] : revised_[i].leaving) {
-        if (fate.prepare) prepare(fate, count);
+        if (fate.prepare) by_age.emplace(fate.if_id_taken ? id_since(read_dead_record(job.record).line) : 0, &fate);
       }
     }
+    for (const auto& [since, fate] : by_age) prepare(*fate, count);
     if (--unconfirmed_ == 0) publish_replacements(count);
   }
 
