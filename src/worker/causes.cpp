@@ -86,6 +86,10 @@ causes::counted* causes::room_for(const std::string& task, unix_ms now) {
   return oldest;
 }
 
+void causes::forget_until(unix_ms time) {
+  all_.erase(std::remove_if(all_.begin(), all_.end(), [time](const auto& c) { return c.time <= time; }), all_.end());
+}
+
 void causes::write(json_writer& out) const {
   out.begin_array();
   for (const counted& one : all_) {

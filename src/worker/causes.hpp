@@ -28,6 +28,8 @@ class causes {
 
   /// `queue`: as its users write it.
   void count(const failed_line& line, std::string_view queue, unix_ms now);
+  /// Drops the causes that have not occurred after `time`.
+  void forget_until(unix_ms time);
   /// Writes a JSON array.
   void write(json_writer& out) const;
 

@@ -92,6 +92,11 @@ void measures::count(const planned& plan, std::string_view queue, unix_ms now) {
   }
 }
 
+void measures::forget_errors_until(unix_ms time) {
+  causes_.forget_until(time);
+  while (!failures_.empty() && failures_.front().time <= time) failures_.pop_front();
+}
+
 std::vector<running_job> measures::with_starts(std::vector<running_job> jobs, unix_ms now) {
   std::unordered_map<std::string, unix_ms> starts;
   for (running_job& job : jobs) {

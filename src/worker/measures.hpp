@@ -40,6 +40,8 @@ class measures {
 
   /// Adds a stored settlement. `queue`: the queue of its message.
   void count(const planned& plan, std::string_view queue, unix_ms now);
+  /// Drops the errors up to `time`. The counts of tasks stay.
+  void forget_errors_until(unix_ms time);
   /// Corrects the `since` of the jobs that run now: a job that did not run at the previous call has begun after it,
   /// however long the worker has had its message.
   [[nodiscard]] std::vector<running_job> with_starts(std::vector<running_job> jobs, unix_ms now);

@@ -66,6 +66,7 @@ void pauses::take(const changed_facts& found) {
   for (const fact& f : found.facts) {
     priorities = priorities || f.name.compare(0, kPriorityFact.size(), kPriorityFact) == 0;
     f.value ? (void)names_.insert(f.name) : (void)names_.erase(f.name);
+    if (f.value && f.name == "erased" && std::exchange(erasure_, *f.value) != *f.value) erased_at_ = loop_.wall();
     if (f.value && tell_request_ && f.name.compare(0, kStackRequestFact.size(), kStackRequestFact) == 0) {
       tell_request_(f.name.substr(kStackRequestFact.size()), *f.value);
     }

@@ -58,6 +58,8 @@ class pauses {
   [[nodiscard]] const std::optional<std::map<std::string, std::string>>& declared() const noexcept { return declared_; }
   /// Whether there is a fact whose name starts with `prefix`.
   [[nodiscard]] bool has_fact(std::string_view prefix) const;
+  /// When this worker last learned that jobs were erased (python/leveret/_admin/erasing.py). 0: never.
+  [[nodiscard]] unix_ms erased_at() const noexcept { return erased_at_; }
 
  private:
   void take(const changed_facts& found);
@@ -74,6 +76,8 @@ class pauses {
   std::function<void(std::set<std::string>)> tell_priorities_;
   std::function<void(const std::string&, const std::string&)> tell_request_;
   std::function<void(const std::string&, unix_ms)> tell_hold_;
+  std::string erasure_;
+  unix_ms erased_at_ = 0;
   std::uint64_t timers_ = 0;
   bool held_ = false;
   bool stopped_ = false;

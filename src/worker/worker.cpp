@@ -167,6 +167,8 @@ struct worker::state {
     f.marks_begins = broker->behaviour().has_checkpoints && !broker->behaviour().is_database;
     f.has_store = has_reported_store = store->has_store();
     f.has_free_thread = handlers->has_free_thread();
+    // An erasure names no job, so all earlier errors go, once dashboards have had the time to count them.
+    measured.forget_errors_until(std::min(paused->erased_at(), events.wall() - 2 * options.report_every.count()));
     f.measures = measured.json(handlers->times(), std::exchange(last_report, events.wall()));
     return f;
   }

@@ -241,6 +241,19 @@ def test_the_history_of_the_dashboard_loses_the_errors_of_erased_jobs(app, site,
     assert not any(b"annabel" in file.read_bytes() for file in tmp_path.glob("history.db*"))
 
 
+@pytest.mark.long("waits for three reports of a worker")
+def test_the_reports_of_a_running_worker_lose_the_error_of_an_erased_job(app):
+    def reported():
+        return repr(connection_of(app).client().known("worker", ""))
+
+    with app.worker():
+        job = app.tasks["pay"].send("ann@example.com")
+        until(lambda: "ann@example.com" in reported(), "the error is reported")
+        app.erase(job.id)
+        until(lambda: "ann@example.com" not in reported(), "the error is gone")
+        assert '"dead":1' in reported()
+
+
 def test_forgetting_passes_over_jobs_that_cannot_be_erased(app):
     (done,), queued = run(app, "greet", "ann"), app.tasks["greet"].send("bob")
     for id_ in (done.id, queued.id, "order-99"):
