@@ -1,6 +1,6 @@
 """Answers that all viewers share. Each is computed on demand, at most every 2 seconds.
 
-A slow answer is cached longer, so that an open page takes at most a small part of the broker's time.
+An answer that stays slow is cached longer, so that an open page takes at most a small part of the broker's time.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 _SECONDS = 2.0
 _SHARE = 10
-"""An answer is cached for at least this many times as long as it took to compute."""
+"""An answer is cached for at least this many times as long as the quicker of the last two took to compute."""
 _MOST = 64
 """Answers that are kept: viewers may have many filters."""
 
@@ -38,6 +38,7 @@ class Shared(Generic[T]):
         self._read = read
         self._lock = threading.Lock()
         self._until = 0.0
+        self._took = 0.0
         self._changes = 0
         self._found: Any = None
         self._failed: Exception | None = None
@@ -57,7 +58,9 @@ class Shared(Generic[T]):
                     self._failed = error
                 # Changes made during the read may be missing from the answer.
                 now = time.monotonic()
-                cost = 0.0 if self._failed is not None else _SHARE * (now - begun)  # a broker may be back soon
+                took = 0.0 if self._failed is not None else now - begun  # a broker may be back soon
+                # One slow read says little: it may have connected, or a starting worker has kept the broker busy.
+                cost, self._took = _SHARE * min(took, self._took), took
                 self._until = now + max(_SECONDS, cost) if changes == self._changes else 0.0
             if self._failed is not None:
                 raise self._failed.with_traceback(None)

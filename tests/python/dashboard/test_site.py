@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import logging
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 import leveret
 import leveret.dashboard
 import pytest
-from leveret._admin.workers import WorkerReport
+from leveret._admin.workers import WorkerReport, reports
 from leveret._tasks.publishing import connection_of
 from leveret.dashboard.history import History, now_ms
 from support.dashboard_requests import ask
@@ -347,3 +348,21 @@ def test_a_dead_job_of_which_only_the_result_is_left_has_a_page(app, site):
     connection_of(app).client().purge("default.dead")
     job = ask(site, f"/data/job?id={quote(id_)}").json
     assert (job["state"], job["reason"], job["attempts"]) == ("dead", "exception", [])
+
+
+def test_one_slow_look_does_not_hide_a_new_worker_but_two_spare_the_broker(app, site, monkeypatch):
+    passed = []
+    monkeypatch.setattr("leveret.dashboard.cache.time", SimpleNamespace(monotonic=lambda: sum(passed)))
+    monkeypatch.setattr("leveret.dashboard.poller.reports", lambda client: passed.append(4) or reports(client))
+    monkeypatch.setattr("leveret.dashboard.poller.Watch.start", lambda _: None)
+
+    def said_later():
+        passed.append(2)
+        return ask(site, "/data/overview").json["health"]["text"]
+
+    assert "No worker is running" in said_later()
+    with app.worker():
+        until(lambda: reports(connection_of(app).client()), "the worker has reported")
+        assert "All is well" in said_later()
+    said_later()
+    assert passed == [2, 4, 2, 4, 2]
