@@ -414,7 +414,8 @@ def test_going_on_while_the_thread_of_a_cancelled_step_runs_gives_a_warning(app)
 
 
 @pytest.mark.parametrize("limited", [fail_after, wait_for])
-def test_a_timeout_is_final_in_a_loop_that_the_handler_has_made(app, limited):
+@pytest.mark.parametrize("follows_a_step", [False, True])
+def test_a_timeout_is_final_in_a_loop_that_the_handler_has_made(app, limited, follows_a_step):
     paid = []
 
     async def first_bank():
@@ -423,6 +424,8 @@ def test_a_timeout_is_final_in_a_loop_that_the_handler_has_made(app, limited):
         await current_job().step_async("first", paid.append, "first")
 
     def flow():
+        if follows_a_step:
+            current_job().step("order", int)
         try:
             asyncio.run(limited(first_bank))
         except TimeoutError:

@@ -23,9 +23,10 @@ from leveret._workflows.replay.calls import tick
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-__all__ = ["EARLY", "Timer", "last_timer", "observe", "seconds_left", "timers_around", "watch"]
+__all__ = ["EARLY", "Timer", "forget_timer", "last_timer_or", "observe", "seconds_left", "timers_around", "watch"]
 
 last_timer: ContextVar[Timer | None] = ContextVar("leveret.last_timer")
+_forgotten_at = ContextVar("leveret.timer_forgotten_at", default=-1)
 EARLY = 0.02
 """Seconds by which the coarse clock of an event loop may fire a timer early."""
 _timers: ContextVar[tuple[Timer, ...]] = ContextVar("leveret.timers", default=())
@@ -75,6 +76,17 @@ class Timer:
         """Return whether an exception is the TimeoutError of this timeout."""
         innermost = [frame for frame, _ in traceback.walk_tb(error.__traceback__)][-1:]
         return any(each is self.owner for frame in innermost for each in frame.f_locals.values())
+
+
+def forget_timer() -> None:
+    """Record that no earlier timer causes what the caller does next."""
+    last_timer.set(None)
+    _forgotten_at.set(tick())
+
+
+def last_timer_or(unseen: Timer | None) -> Timer | None:
+    """Return the caller's timer, or else `unseen`, unless the caller has forgotten its timers since that was made."""
+    return last_timer.get(None) or (unseen if unseen and unseen.made > _forgotten_at.get() else None)
 
 
 def timers_around() -> list[Timer]:
@@ -176,7 +188,7 @@ def watch(loop: Any) -> bool:
 
     def create_task(coro: Any, **options: Any) -> Any:
         if (parent := _own_task(loop)) and not ((timer := last_timer.get(None)) and timer.is_set):
-            last_timer.set(None)
+            forget_timer()
         task = make_task(loop, partial(create, coro, **options), options.get("context"))
         if parent:
             observe(task)
