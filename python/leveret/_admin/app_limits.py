@@ -55,7 +55,7 @@ def set_limit(self: Any, name: str, most: int, *, key: object = None, **which: U
     """
     from leveret._admin.limit_numbers import set_number
 
-    if not hasattr(most, "__int__"):
+    if not hasattr(most, "__index__"):
         raise TypeError(f'cannot set the limit "{name}" to {most!r}: give an int, or call reset_limit')
     set_number(connection_of(self).client(), self.load().values(), name, most, key, which)
 

@@ -8,6 +8,7 @@ import msgspec
 
 from leveret import _core
 from leveret._admin.limits import LIMIT, NUMBERS, key_of, limits_at
+from leveret._admin.names import STRICT
 from leveret._admin.wording import first_of
 from leveret._base.errors import NotFound, Unsupported
 from leveret._options.limits import at_most, described_limits, gates_of
@@ -26,8 +27,8 @@ _NAMED = 20
 
 def set_number(  # noqa: PLR0913, PLR0917 - what the user gives, and where
     client: Client, tasks: Iterable[Any], name: str, most: int | None, key: object, which: Mapping[str, Any]
-) -> None:
-    """Do what `App.set_limit` does, or `reset_limit` if `most` is None. `tasks` are those of the app."""
+) -> bool:
+    """Do what `App.set_limit` does, or `reset_limit` if `most` is None. Return False if there was nothing to reset."""
     doing = f'cannot {"reset" if most is None else "set"} the limit "{name}"'
     if not client.abilities().keeps_gates:
         raise Unsupported(f"{doing}: {client.where()} has no SQL store; add ?results=postgresql://… to the URL")
@@ -45,13 +46,16 @@ def set_number(  # noqa: PLR0913, PLR0917 - what the user gives, and where
     except (TypeError, ValueError, NotFound) as error:
         kind = next(each for each in (NotFound, TypeError, ValueError) if isinstance(error, each))
         raise kind(f"{doing}: {str(error).removeprefix('cannot make a limit: ')}") from None
-    client.keep_number(NUMBERS + limit.removeprefix(LIMIT), "*" if key is None else f"={text}", str(most or ""))
+    numbers, entry = NUMBERS + limit.removeprefix(LIMIT), "*" if key is None else f"={text}"
+    changes = bool(most or client.read_entries(numbers, [entry])[0])
+    client.keep_number(numbers, entry, str(most or ""))
     if key is not None:
         client.apply_numbers([limit + text])
     after = ""
     while key is None and (gates := client.read_gates(prefix=limit, after=after, limit=_AT_ONCE, choice="waiting")):
         client.apply_numbers([gate.name for gate in gates])
         after = gates[-1].name
+    return changes
 
 
 def _chosen(client: Client, declared: Iterable[str], name: str, which: Mapping[str, Any], *, has_key: bool) -> str:
@@ -68,6 +72,8 @@ def _chosen(client: Client, declared: Iterable[str], name: str, which: Mapping[s
     if len(found := list(filter(fits, known))) == 1:
         return found[0]
     named = [_settings(each) for each in sorted(found or known) if key_of(each).info.name == name]
+    if not named and name.endswith(STRICT):
+        raise ValueError("jobs in strict order always run one at a time for each key; give them more keys")
     if not named:
         names = first_of(sorted({key_of(each).info.name for each in known}), _NAMED) or "none"
         raise NotFound(f"no task of the app has it, and no job uses it; the known limits are: {names}")

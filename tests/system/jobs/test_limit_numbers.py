@@ -56,7 +56,8 @@ def test_raising_a_rate_lets_the_oldest_jobs_out_now(url):
             ("idle", 1, True, None),
         ]
         assert "7 in 1 d (set; code: 2)" in " ".join(command("limits", "--url", url).stdout.split())
-        command("limits", "reset", "model", "--url", url)
+        for said in ("model is reset\n", "model had no number to reset\n"):
+            assert command("limits", "reset", "model", "--url", url).stdout == said
         for key in ("idle", "ä\\", "never set"):
             app.reset_limit("model", key=key)
         assert listed(url) == [("17", 2, False, 2), ("ä\\\\", 2, False, 2)]
