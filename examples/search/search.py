@@ -6,6 +6,7 @@
 - `ingest` is a workflow. Its children embed the note's paragraphs, and summarize it.
 - `embed` is a batch task: paragraphs of all notes of a tenant share calls of the model.
 - `summarize` has a limit in tokens for each tenant. If the API refuses all the same, the whole tenant waits.
+- `change_plan` gives a tenant another number of tokens. It holds for summaries that already wait, too.
 
 `Model` and `Api` stand for yours. The broker is LEVERET_URL, or a SQLite file.
 """
@@ -22,6 +23,8 @@ import leveret
 QUIET = 1.0
 """Seconds without an edit after which a note is indexed."""
 TOKENS_A_MINUTE = 90_000
+"""For a tenant without a plan."""
+PLANS = {"team": 300_000, "business": 1_000_000}
 
 app = leveret.App(defaults={"queue": "search"})
 
@@ -88,7 +91,7 @@ def embed(paragraphs: list[Paragraph]) -> list[list[float]]:
     return model.encode([each.text for each in paragraphs])
 
 
-@app.task(limit=leveret.at_most(TOKENS_A_MINUTE, per=60, key="tenant", cost="tokens"))
+@app.task(limit=leveret.at_most(TOKENS_A_MINUTE, per=60, key="tenant", cost="tokens", name="api"))
 def summarize(tenant: str, text: str, tokens: int) -> str:  # noqa: ARG001 - the limit reads them
     """Ask the API."""
     try:
@@ -111,6 +114,14 @@ def changed(tenant: str, note: int, text: str) -> leveret.Job[Entry]:
     return ingest.options(delay=QUIET, replace=True).send(tenant, note, text)
 
 
+def change_plan(tenant: str, plan: str | None) -> None:
+    """Put a tenant on a plan, or on none. The broker keeps the number, so workers need no restart."""
+    if plan is None:
+        app.reset_limit("api", key=tenant)
+    else:
+        app.set_limit("api", PLANS[plan], key=tenant)
+
+
 def main() -> None:
     """Type three notes word by word, index them in a worker of this program, and search."""
     notes = [
@@ -118,6 +129,7 @@ def main() -> None:
         "Rabbits live in warrens.\n\nTheir young are born blind.",
         "Invoices are due in May.\n\nSend them by mail.",
     ]
+    change_plan("acme", "team")
     edits = [(note, text[: end.end()]) for note, text in enumerate(notes) for end in re.finditer(r"\S+", text)]
     jobs = {note: changed("acme", note, text) for note, text in edits}
     with app.worker(threads=2):

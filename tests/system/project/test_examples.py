@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import json
 import os
 import subprocess
@@ -10,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from leveret.testing import Engine
 from support.compiled import compiled
 from support.paths import ROOT
 from support.processes import PATIENCE, Broker, Worker, leveret
@@ -143,6 +145,26 @@ def test_the_search_service_indexes_only_the_latest_texts_in_shared_calls(tmp_pa
     assert work == "33 edits of 3 notes; 7 paragraphs"
     assert len(json.loads(calls)) <= 3
     assert best == "the best note: Hares sleep in a form"
+
+
+def test_a_new_plan_of_the_search_service_holds_for_waiting_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(EXAMPLES / "search")
+    search = importlib.import_module("search")
+    monkeypatch.setattr(search.api, "refusals", [])
+    with search.app, Engine(search.app) as engine:
+        search.summarize.send_many([("acme", "A note.", 30_000), ("other", "A note.", 30_000)] * 30)
+
+        def waiting_after(seconds: float) -> dict[str, int]:
+            engine.advance(seconds)
+            return {each.key: each.waiting for each in search.app.limits("api")}
+
+        assert waiting_after(0) == {"acme": 27, "other": 27}
+        search.change_plan("acme", "team")
+        assert waiting_after(0) == {"acme": 20, "other": 27}
+        search.change_plan("acme", None)
+        before, after = waiting_after(60), waiting_after(60)
+        assert before["other"] - after["other"] == 3
+        assert before["acme"] - after["acme"] == 3
 
 
 def test_checksums_of_odd_names_are_those_of_sha256sum(odd_folder: Path) -> None:
