@@ -42,6 +42,7 @@ WORK = {
     "uneven": "uneven lengths",
     "limit": "a rate limit that is not reached",
     "batch": "a batch task",
+    "strict": "strict order, 1,000 keys",
     "ordered": "ordered, 1,000 keys",  # last, because it leaves more queues behind
 }
 TRIPS = {"id": "a send with a chosen id", "result": "a send and its result", "child": "a child"}
@@ -57,8 +58,8 @@ SYSTEMS = (
     System("pgqueuer", "postgresql", "pgqueuer, PostgreSQL", (*PEERS["pgqueuer"][0],), ("single", "connections")),
     System("dbos", "postgresql", "dbos, PostgreSQL", ("dbos==3.4.0",), ("children", "steps", "connections")),
 )
-LEAST_PERCENT, LEAST_GAIN = 90, 16
-"""Leveret's targets: for 48 workers, and for 32 threads against one."""
+LEAST_PERCENT, LEAST_STRICT_PERCENT, LEAST_GAIN = 90, 85, 16
+"""Leveret's targets: for 48 workers, for their strict jobs, and for 32 threads against one."""
 MOST_TRIPS = {"postgresql": {"id": 1, "result": 4, "child": 7}, "rabbitmq": {"id": 3, "result": 3, "child": 7}}
 
 
@@ -234,7 +235,8 @@ def judge(rows: list[Row]) -> None:
             most = MOST_TRIPS[system.broker][kind]
             met, target = round(row.median) <= most, f"at most {most}; measured {row.median:.1f}"
         elif kind in WORK and kind != "ordered" and row.x == max(ALL.workers):
-            met, target = row.median >= LEAST_PERCENT, f"at least {LEAST_PERCENT} %; measured {row.median:.1f}"
+            least = LEAST_STRICT_PERCENT if kind == "strict" else LEAST_PERCENT
+            met, target = row.median >= least, f"at least {least} %; measured {row.median:.1f}"
         elif kind == "steps" and system in one_thread:
             gain = row.median / one_thread[system]
             met, target = gain >= LEAST_GAIN, f"at least {LEAST_GAIN} times the rate of one thread; measured {gain:.1f}"

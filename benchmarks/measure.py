@@ -68,7 +68,7 @@ class Row:
     def less_is_better(self) -> bool:
         """Whether the figures are times, memory or load."""
         loads = {"queries", "queries/s", "queries/job", "frames/100 jobs", "bytes/s", "round trips", "connections"}
-        return self.unit in {"µs", "ms", "MB", "MiB", *loads}
+        return self.unit in {"µs", "ms", "MB", "MiB", "queries/100 jobs", "buffers/job", *loads}
 
     @property
     def best(self) -> float:

@@ -151,11 +151,13 @@ def memory(row: dict[str, Any], folder: Path) -> None:
 
 def fleet(rows: list[dict[str, Any]], folder: Path) -> None:
     """Draw the percent of the ideal by the number of workers, a panel for each kind of work."""
-    figure, panels = plt.subplots(4, 2, figsize=(8, 8), layout="constrained")
+    kinds = dict.fromkeys(row["comparison"] for row in rows)
+    height = len(kinds) // 2 + 1  # the legend needs a panel too
+    figure, panels = plt.subplots(height, 2, figsize=(8, 2 * height), layout="constrained")
     unused = list(panels.flat)
     sizes = sorted({row["x"] for row in rows})
     lines = {}
-    for kind in dict.fromkeys(row["comparison"] for row in rows):
+    for kind in kinds:
         panel = unused.pop(0)
         for start, (style, color) in FLEETS.items():
             if members := [row for row in rows if row["comparison"] == kind and row["name"].startswith(start)]:
@@ -202,7 +204,7 @@ def main() -> None:
     for row in rows:
         row.setdefault("unit", "jobs/s")  # older runs have no unit
     rows = [row for row in rows if row["part"] != "usual" or row["comparison"] == "4 sending processes"]
-    for part in {row["part"] for row in rows} - {"celery", "guest", "loading", "postgresql"}:  # only tables
+    for part in {row["part"] for row in rows} - {"celery", "guest", "keys", "loading", "postgresql"}:  # only tables
         draw(part, [row for row in rows if row["part"] == part], folder)
 
 

@@ -22,6 +22,7 @@ loading     the start and the memory of a worker of a large Django site, on the 
 calls       batch tasks: their fill, a lone job's delay, and a real model compared with a plain loop and celery-batches
 fleet       1 to 48 workers with jobs that sleep, round trips, and workflows with a distant server
 full        a job's state, a scrape and the dashboard's pages, with 80,000 and with 800,000 jobs in the broker
+keys        a job's cost next to 100,000 waiting strict jobs of another key, or 100,000 numbers of its limit
 
 All programs of a comparison run in turn on one machine, with a private server or a new file, and durable settings. A
 result counts only if each job ran once and was acknowledged. Otherwise its row says "not measured", and why.
@@ -60,6 +61,7 @@ import celery_part  # noqa: E402 - the same
 import fleet_part  # noqa: E402 - the same
 import full_part  # noqa: E402 - the same
 import guest_part  # noqa: E402 - the same
+import keys_part  # noqa: E402 - the same
 import latency_part  # noqa: E402 - the same
 import limits_part  # noqa: E402 - the same
 import loading_part  # noqa: E402 - the same
@@ -99,6 +101,7 @@ PARTS: dict[str, Callable[[RabbitNode, int, Callable[[str], None]], list[Row]]] 
     "calls": calls_part.measure,
     "fleet": fleet_part.measure,
     "full": full_part.measure,
+    "keys": keys_part.measure,
 }
 SUMMARIES = {
     "usual": usual_part,
@@ -269,7 +272,8 @@ def main() -> int:
     rows: list[Row] = []
     parts = chosen.parts or [*PARTS]
     node = RabbitNode()
-    needs_node = set(parts) - {"postgresql", "guest", "full", *([] if "rabbitmq" in chosen.brokers else ["fleet"])}
+    without_node = {"postgresql", "guest", "full", "keys", *([] if "rabbitmq" in chosen.brokers else ["fleet"])}
+    needs_node = set(parts) - without_node
     fleet = fleet_part.Choice(**{name: getattr(chosen, name) for name in vars(fleet_part.ALL)})
     measures = PARTS | {
         "usual": functools.partial(usual_part.measure, only_best=chosen.best),

@@ -12,6 +12,7 @@ app = leveret.App(sleeping.URL)
 plain = app.task(name="plain")(sleeping.sleep)
 limited = app.task(name="limited", limit=leveret.at_most(100_000, per=1))(sleeping.sleep)
 ordered = app.task(name="ordered", ordered=True, key=lambda number, seconds: number % 1000)(sleeping.sleep)  # noqa: ARG005 - the task's parameters
+strict = app.task(name="strict", ordered="strict", key=lambda number, seconds: number % 1000)(sleeping.sleep)  # noqa: ARG005 - the same
 
 
 @app.batch_task(name="batch", size=4, wait=0.05)
@@ -59,7 +60,7 @@ def send(kind: str, jobs: sleeping.Jobs) -> None:
         case "batch":
             batch.send_many((job,) for job in jobs)
         case _:
-            {"limit": limited, "ordered": ordered, "steps": steps}.get(kind, plain).send_many(jobs)
+            {"limit": limited, "ordered": ordered, "strict": strict, "steps": steps}.get(kind, plain).send_many(jobs)
 
 
 if __name__ == "__main__":

@@ -32,6 +32,15 @@ def test_each_kind_is_the_same_work_and_a_cut_run_counts_with_its_pace():
     assert part.percent([5, 5], [part.End(0, 12, 1)], ideal=10) == pytest.approx(50 / part.CUT)
 
 
+@pytest.mark.parametrize(
+    ("kind", "percent", "verdict"), [("strict", 85, "met"), ("strict", 84, "missed"), ("many", 85, "missed")]
+)
+def test_strict_jobs_have_a_target_of_their_own(kind, percent, verdict):
+    row = measure.Row("fleet", part.WORK[kind], "leveret, PostgreSQL", "1", "x", 1, rates=[percent], x=48)
+    part.judge([row])
+    assert [each.partition(":")[0] for each in row.targets] == [f"Target {verdict}"]
+
+
 def test_a_partial_run_replaces_only_its_own_figures():
     def run(figures):
         about = "fleet", "send_many", "leveret, PostgreSQL", "1", "x", 1
