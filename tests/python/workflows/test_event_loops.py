@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import sys
 import threading
 import weakref
 from contextlib import nullcontext, suppress
@@ -14,6 +15,7 @@ import pytest
 from leveret import current_job
 from leveret._handlers.coroutines import running_coroutines
 from leveret._workflows.asyncio_support import internals
+from leveret._workflows.asyncio_support.timeouts import Timeouts
 from leveret.testing import Engine
 from support.event_loops import FACTORIES, LOOPS, MAKERS, app_with
 from support.processes import until
@@ -168,6 +170,21 @@ def payment(limited, paid, *, pays_inside=True):
 def test_any_timeout_between_two_steps_is_final(any_app, limited):
     paid = []
     assert (outcome(any_app, payment(limited, paid), soft_limit=600), paid) == ("second", ["second"])
+
+
+def test_a_timeout_that_ends_together_with_a_step_is_final(app, monkeypatch):
+    paid, leave = [], Timeouts.leave
+
+    def leave_late(timeouts, call, order):
+        if call.name == "quote" and not paid:
+            call.timers[0].when = 0
+            call.timers[0].fire()
+        return leave(timeouts, call, order)
+
+    if sys.version_info < (3, 12):  # later, `wait_for` cancels in its timer's callback, so no step ends in between
+        monkeypatch.setattr(Timeouts, "leave", leave_late)
+        monkeypatch.setitem(globals(), "LIMIT", 60)
+    assert (outcome(app, payment(wait_for, paid)), paid) == ("second", ["second"])
 
 
 async def timeout(work):

@@ -21,15 +21,7 @@ from leveret._jobs.steps_format import CUT, TIMEOUT
 from leveret._workflows.asyncio_support.branches import adopt, here
 from leveret._workflows.asyncio_support.internals import check_internals
 from leveret._workflows.asyncio_support.timeout_scopes import run_scopes, scopes_around
-from leveret._workflows.asyncio_support.timers import (
-    EARLY,
-    Timer,
-    forget_timer,
-    last_timer_or,
-    observe,
-    timers_around,
-    watch,
-)
+from leveret._workflows.asyncio_support.timers import EARLY, Timer, drop_timer, observe, timer_or, timers_around, watch
 from leveret._workflows.journal.entries import lazy_property
 from leveret._workflows.replay.calls import Call, is_within, tick
 from leveret._workflows.waiting import final
@@ -84,7 +76,7 @@ class Timeouts:
             timer.calls += 1
         branch = here()
         self._calls.append((tick(), branch, name))
-        forget_timer()
+        drop_timer()
         scopes = run_scopes.get()
         for depth, task in enumerate((scopes.task if scopes else None, *(each.task for each in branch))):
             self._observe(task() if task else None, branch[:depth])
@@ -98,10 +90,13 @@ class Timeouts:
 
     def _record_cancel(self, cancelled: Branch) -> None:
         """Record a cut, if that is why the caller has cancelled a task."""
-        timer, mine = last_timer_or(self._unseen_timer), here()
+        timer, mine = timer_or(self._unseen_timer), here()
         if timer is None or timer.when > time.monotonic() + EARLY or (timer.scope and timer.scope.is_repeated):
             return
         if timer.owner is not None and (timer.calls or timer.between_calls):  # it is stored by its number
+            if timer.fired_in_call and timer.between_calls and not timer.calls:
+                timer.between_calls()
+            timer.fired_in_call = False
             return
         if is_within(cancelled, mine) and self._cut(timer, mine, timer.made):
             return
@@ -144,7 +139,7 @@ class Timeouts:
 
     def _record_end(self, name: str, timers: Sequence[Timer]) -> list[tuple[int, Timer]]:
         """Record the last call in the scopes of timeouts. Return those that an earlier run saw end next, and when."""
-        forget_timer()
+        drop_timer()
         over: list[tuple[int, Timer]] = []
         for depth, timer in enumerate(timers if self._journal.loaded else (), 1):
             pause = f"{name}{TIMEOUT}{depth}"

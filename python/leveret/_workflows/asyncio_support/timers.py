@@ -23,10 +23,10 @@ from leveret._workflows.replay.calls import tick
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-__all__ = ["EARLY", "Timer", "forget_timer", "last_timer_or", "observe", "seconds_left", "timers_around", "watch"]
+__all__ = ["EARLY", "Timer", "drop_timer", "observe", "seconds_left", "timer_or", "timers_around", "watch"]
 
 last_timer: ContextVar[Timer | None] = ContextVar("leveret.last_timer")
-_forgotten_at = ContextVar("leveret.timer_forgotten_at", default=-1)
+_dropped_at = ContextVar("leveret.timer_dropped_at", default=-1)
 EARLY = 0.02
 """Seconds by which the coarse clock of an event loop may fire a timer early."""
 _timers: ContextVar[tuple[Timer, ...]] = ContextVar("leveret.timers", default=())
@@ -44,6 +44,8 @@ class Timer:
     """Known only for a timeout of asyncio."""
     calls = 0
     """How many calls of the job are going on in its scope."""
+    fired_in_call = False
+    """Until it cancels. Python 3.11's `wait_for` does that later, when the call may have finished."""
     between_calls: Callable[[], None] | None = None
     """Called if it fires while there are none."""
 
@@ -63,7 +65,7 @@ class Timer:
         """End a timeout of asyncio now. Other timers are left alone."""
         if self._end is None:
             return
-        self.has_fired = True
+        self.has_fired, self.fired_in_call = True, self.calls > 0
         if handle := self.handle and self.handle():
             handle.cancel()
         if self.between_calls is not None and not self.calls:
@@ -78,15 +80,15 @@ class Timer:
         return any(each is self.owner for frame in innermost for each in frame.f_locals.values())
 
 
-def forget_timer() -> None:
+def drop_timer() -> None:
     """Record that no earlier timer causes what the caller does next."""
     last_timer.set(None)
-    _forgotten_at.set(tick())
+    _dropped_at.set(tick())
 
 
-def last_timer_or(unseen: Timer | None) -> Timer | None:
-    """Return the caller's timer, or else `unseen`, unless the caller has forgotten its timers since that was made."""
-    return last_timer.get(None) or (unseen if unseen and unseen.made > _forgotten_at.get() else None)
+def timer_or(unseen: Timer | None) -> Timer | None:
+    """Return the caller's timer, or else `unseen`, unless the caller has dropped its timers since that was made."""
+    return last_timer.get(None) or (unseen if unseen and unseen.made > _dropped_at.get() else None)
 
 
 def timers_around() -> list[Timer]:
@@ -188,7 +190,7 @@ def watch(loop: Any) -> bool:
 
     def create_task(coro: Any, **options: Any) -> Any:
         if (parent := _own_task(loop)) and not ((timer := last_timer.get(None)) and timer.is_set):
-            forget_timer()
+            drop_timer()
         task = make_task(loop, partial(create, coro, **options), options.get("context"))
         if parent:
             observe(task)
