@@ -29,11 +29,6 @@ constexpr unix_ms kGroupBeforeChild = 600'000;
 /// The start of the ids that are made in this millisecond.
 std::string ids_of_time(unix_ms time) { return make_message_id(time, system_random()).substr(0, 13); }
 
-bool holds_others_up(const browsed_message& m) {
-  const std::string turn = turn_of(m.msg);
-  return turn.empty() ? permits_of(m.msg) && m.until.gate.rfind("limit ", 0) != 0 : m.until.gate != turn;
-}
-
 }  // namespace
 
 std::vector<bool> early_ender::make(std::vector<early_end> ends) {
@@ -109,7 +104,12 @@ bool early_ender::try_to_take_out(const message_search& search) {
       may_change = may_change && (job.ends || job.may_move());
     }
     if (own.empty()) continue;
-    if (spares_holders_ && wanted_.size() > 1 && holds_others_up(each)) {
+    const bool may_wait = spares_holders_ && wanted_.size() > 1;
+    if (may_wait && is_strict_queue(m.queue)) {
+      in_order_[own.front()] = {m.id, is_turn_gate(each.until.gate)};
+      continue;
+    }
+    if (may_wait && permits_of(m) && each.until.gate.rfind("limit ", 0) != 0) {
       if (!std::exchange(has_holder, true)) with_holders_.push_back(search);
       continue;
     }
@@ -131,6 +131,20 @@ bool early_ender::try_to_take_out(const message_search& search) {
 
 void early_ender::take_out(const message_search& search) {
   for (int tries = 1; !try_to_take_out(search) && tries < kTriesToTakeOut;) ++tries;
+}
+
+void early_ender::take_out_last_first(const std::vector<cancellation>& jobs) {
+  message_search search;
+  for (const bool waits : {true, false}) {
+    for (auto job = jobs.rbegin(); job != jobs.rend(); ++job) {
+      const auto found = in_order_.find(job->id);
+      if (found == in_order_.end() || found->second.second != waits) continue;
+      search.jobs.push_back(job->id);
+      search.message_ids.push_back(found->second.first);
+      if (search.jobs.size() == kNamedAtOnce) take_out(std::exchange(search, {}));
+    }
+  }
+  if (!search.jobs.empty()) take_out(search);
 }
 
 // A job that was not seen waiting may store its first step and be parked before its cancellation is stored. Then only
@@ -169,7 +183,9 @@ std::vector<bool> early_ender::cancel(const std::vector<cancellation>& jobs,
   for (const cancellation& job : jobs) wanted_.insert(job.id);
   const auto unseen = [this] {
     std::vector<std::string> ids;
-    const auto is_unseen = [this](const std::string& id) { return ended_.count(id) == 0 && seen_.count(id) == 0; };
+    const auto is_unseen = [this](const std::string& id) {
+      return ended_.count(id) + seen_.count(id) + in_order_.count(id) == 0;
+    };
     std::copy_if(wanted_.begin(), wanted_.end(), std::back_inserter(ids), is_unseen);
     return ids;
   };
@@ -184,6 +200,7 @@ std::vector<bool> early_ender::cancel(const std::vector<cancellation>& jobs,
       take_out({job_ids_of(part), likely_messages(part, s.stored_chunks(chunk_ids_of(part)))});
     });
     spares_holders_ = false;
+    take_out_last_first(jobs);
     for (const message_search& search : with_holders_) take_out(search);
   } catch (const unsupported&) {  // an old schema of PostgreSQL; workers end the jobs
     has_looked = false;
@@ -263,10 +280,34 @@ void early_ender::end_lost_children(const job_places& jobs) {
   }
 }
 
+std::uint64_t early_ender::purge_last_first(const std::string& queue, std::uint64_t parked, action_progress& progress) {
+  std::vector<browse_query> pages{{queue, message_state::parked, {}, {}, kPurgedAtOnce, false, true}};
+  for (std::uint64_t seen = 0; !progress.stopped;) {
+    const message_page page = client_.browse(pages.back());
+    seen += page.entries.size();
+    if (!page.more || seen >= parked) break;
+    pages.push_back(pages.back());
+    pages.back().cursor = page.entries.back().cursor;
+  }
+  std::uint64_t removed = 0;
+  const unix_ms listed = client_.state_->events.wall();
+  for (; !pages.empty() && !progress.stopped; pages.pop_back()) {
+    std::vector<early_end> ends;
+    for (const browsed_message& each : client_.browse(pages.back()).entries) {
+      if (is_turn_gate(each.until.gate) && time_of(each.msg.id) <= listed) ends.push_back(end_purged(each.msg, listed));
+    }
+    const std::vector<bool> made = make(std::move(ends));
+    const auto count = static_cast<std::uint64_t>(std::count(made.begin(), made.end(), true));
+    removed += count;
+    progress.jobs += count;
+  }
+  return removed;
+}
+
 std::uint64_t early_ender::purge_listed(const std::string& queue, std::uint64_t waiting, action_progress& progress) {
   client::state& s = *client_.state_;
   const unix_ms began = s.events.wall();
-  std::uint64_t removed = 0;
+  std::uint64_t removed = is_strict_queue(queue) ? purge_last_first(queue, waiting, progress) : 0;
   // Parked messages first, because the permits of the others would let them out. Messages move, so it looks again.
   for (std::uint64_t before = UINT64_MAX; removed != before;) {
     before = removed;

@@ -25,6 +25,10 @@ class early_ender {
   [[nodiscard]] std::uint64_t purge(const std::string& queue, const shared_progress& progress);
 
  private:
+  // Jobs in strict order end from the last one on. Otherwise workers would run later ones behind a gap.
+  void take_out_last_first(const std::vector<cancellation>& jobs);
+  std::uint64_t purge_last_first(const std::string& queue, std::uint64_t parked, action_progress& progress);
+
   /// Those of the jobs that catch this cancellation, with their `first_since`.
   [[nodiscard]] std::map<std::string, unix_ms> find_catching(const std::vector<std::string>& ids);
   /// Makes the cancellations of jobs that are still in their messages.
@@ -51,6 +55,8 @@ class early_ender {
   std::unordered_set<std::string> seen_;   ///< in a message that it has not changed
   std::unordered_set<std::string> stuck_;  ///< those of them that wait, and that it cannot take out
   std::vector<message> to_wake_;           ///< delayed, each with one job that catches its cancellation
+  /// By job in strict order: its message, and whether it waits for its turn.
+  std::map<std::string, std::pair<std::string, bool>> in_order_;
 };
 
 }  // namespace leveret::core

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from leveret._admin.jobs import Job, Message, messages
+from leveret._admin.limits import TURN
 from leveret._admin.lookup import has_place
 from leveret._admin.names import is_notice, main_queue
 from leveret._admin.queues import has_some, known_queues
@@ -48,6 +49,8 @@ class Unfinished(NamedTuple):
     reply: str = ""
     """Its message's reply address."""
     waits_for: str = ""
+    place: int = 0
+    """Among the jobs that wait for their turn in strict order, a later one has a higher number. 0 for others."""
 
 
 def unfinished_jobs(client: Client, meant: Filter, until: int, action: LongAction | None = None) -> list[Unfinished]:
@@ -55,6 +58,7 @@ def unfinished_jobs(client: Client, meant: Filter, until: int, action: LongActio
     states = [state for state in UNFINISHED if state in (meant.states or UNFINISHED)]
     found: dict[tuple[str, int], Unfinished] = {}
     read: dict[int, tuple[str, str]] = {}
+    places: dict[str, int] = {}
 
     def add(seen: Iterable[tuple[str, Message]]) -> None:
         jobs = (job for job in _fitting(seen, meant, states, read) if (job.time or 0) <= until)
@@ -66,15 +70,17 @@ def unfinished_jobs(client: Client, meant: Filter, until: int, action: LongActio
     if not states or not client.abilities().keeps_gates:
         return []
     snapshot, is_part = _snapshot(client, meant)
-    add(chain(snapshot, _listed(client, meant, states)))
+    add(chain(snapshot, _listed(client, meant, states, places)))
     # Jobs keep arriving in a chosen state, so a search for one state would never be complete.
     while is_part and len(states) == len(UNFINISHED):
         before = len(found)
         snapshot, is_part = _snapshot(client, meant)
-        add(chain(snapshot, _listed(client, meant, states)))
+        add(chain(snapshot, _listed(client, meant, states, places)))
         is_part = is_part and len(found) > before
     replies = dict(read.values())
-    return [each._replace(reply=replies.get(each.message, "")) for each in found.values()]
+    return [
+        each._replace(reply=replies.get(each.message, ""), place=places.get(each.message, 0)) for each in found.values()
+    ]
 
 
 def _snapshot(client: Client, meant: Filter) -> tuple[list[tuple[str, Message]], bool]:
@@ -87,12 +93,14 @@ def _snapshot(client: Client, meant: Filter) -> tuple[list[tuple[str, Message]],
     return [(state, msgspec.convert(each, Message)) for state, each in seen if is_meant(each["queue"])], is_part
 
 
-def _listed(client: Client, meant: Filter, states: list[str]) -> Iterator[tuple[str, Message]]:
-    """Yield the messages that may have jobs in some states, in the order in which jobs move."""
+def _listed(client: Client, meant: Filter, states: list[str], places: dict[str, int]) -> Iterator[tuple[str, Message]]:
+    """Yield the messages that may have jobs in some states, in the order in which jobs move. Add to `places`."""
     for state in dict.fromkeys(stored for each in states for stored in _STORED_AS.get(each, (each,))):
         for stats in known_queues(client, meant.queues, likely=meant.likely_queues):
             if has_some(client, stats, state):
                 for message in messages(client, stats.name, state, page=_PAGE, in_store=True):
+                    if message.gate.startswith(TURN):
+                        places[message.id] = int(message.cursor)
                     yield "queued" if state == "scheduled" and message.due <= time.time() * 1000 else state, message
 
 

@@ -96,7 +96,7 @@ def _waiters_first(jobs: list[Unfinished]) -> list[Unfinished]:
     """Sort jobs so that no permit of a cancelled one lets a later one start. The oldest parents' children have them."""
     parents = sorted((job for job in jobs if job.waits_for == "children"), key=lambda job: job.message, reverse=True)
     others = [job for job in jobs if job.waits_for != "children"]
-    return sorted(parents + others, key=lambda job: not job.waits_for.startswith("limit:"))
+    return sorted(parents + others, key=lambda job: (not job.waits_for.startswith("limit:"), -job.place))
 
 
 def _cancel(client: Client, jobs: Sequence[Unfinished]) -> dict[str, str]:
@@ -107,7 +107,9 @@ def _cancel(client: Client, jobs: Sequence[Unfinished]) -> dict[str, str]:
     states = dict.fromkeys(_given_away(client, jobs), "unknown") | {
         id_: each for id_, each in now if each == "cancelled"
     }
-    jobs = [job for job in jobs if job.id not in states]
+    jobs = sorted(
+        (job for job in jobs if job.id not in states), key=lambda job: job.place
+    )  # the core takes them last first
     ended = client.cancel([job.id for job in jobs], messages=seen_in)
     states |= {job.id: "cancelled" if has_ended else "running" for job, has_ended in zip(jobs, ended, strict=True)}
     asked = [job.id for job in jobs if states[job.id] == "running" and job.state != "running"]

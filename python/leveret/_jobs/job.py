@@ -432,7 +432,11 @@ class Jobs(Sequence[Job[C]]):
         from leveret._base.long_action import logged
 
         client, action = self._outcomes.connection.client(), logged()
-        pages = (map(place_of, page) for page in action.pages(self, _CANCELLED_AT_ONCE))
+        parts = action.pages(self, _CANCELLED_AT_ONCE)
+        # The last step comes first if they may be in order, so that no job runs behind a gap.
+        if not self._outcomes.queue or self._outcomes.queue.endswith(".strict-order"):
+            parts = (page[::-1] for page in action.pages(self[::-1], _CANCELLED_AT_ONCE))
+        pages = (map(place_of, page) for page in parts)
         ended = (client.cancel([each.job_id(at, line) for each, at, line in page], terminate) for page in pages)
         return action.checked("cancelled", action.change("cancelling", len(self), lambda: sum(map(sum, ended))))
 

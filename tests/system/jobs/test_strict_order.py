@@ -126,6 +126,19 @@ def test_send_many_stores_the_jobs_before_a_wrong_one_in_order(url):
     assert booked == {key: list(range(key, 300, 30)) for key in range(30)}
 
 
+@pytest.mark.parametrize("url", ["sqlite", "postgresql"], indirect=True)
+@pytest.mark.parametrize("action", [[], ["jobs", "cancel-all"], ["purge"]], ids=["Jobs.cancel", "cancel-all", "purge"])
+def test_no_job_runs_behind_a_gap_while_a_moving_key_is_emptied(url, action):
+    app, book, booked = ledger(url)
+    with app:
+        jobs = book.send_many(("a", number, "sleep" * (number % 10 == 9)) for number in range(2500))
+        with app.worker():
+            jobs[0].result(PATIENCE)
+            _ = command(*action, "default", "--yes", "--url", url) if action else jobs.cancel()
+            book.send("a", -1).result(PATIENCE)
+    assert booked["a"] == [*range(len(booked["a"]) - 1), -1]
+
+
 def test_a_worker_carries_the_turn_whatever_its_task_declares(url):
     app, book, _ = ledger(url)
     other, _, booked = ledger(url, ordered=False, key=None)
