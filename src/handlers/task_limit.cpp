@@ -71,7 +71,7 @@ std::string task_limit::cost_error(std::string_view line, bool foreign) const {
   const std::string start = "cannot run the job within its limit: its cost \"" + cost.name + "\" is ";
   if (number_of(value) > most) {
     return start + std::string(value) + ", and the whole limit is " + std::to_string(most) +
-           "; send smaller jobs, or raise the limit and replay it";
+           "; send smaller jobs, or raise the limit in the code and replay it";
   }
   return start + (value == "null" ? "missing" : key_text(value, key_type::any)) + "; send a number from 0 to " +
          std::to_string(most);

@@ -241,7 +241,7 @@ class DeploymentCheck:
 
     def _moved(self, queue: str) -> dict[str, _Fault]:
         """Return a fault for each ordered task whose new jobs would overtake those in this queue."""
-        what = "new jobs would overtake them, because the task has another queue; let them finish before you move it"
+        what = "new jobs would overtake them, because the task has another queue or kind of order; let them finish"
         if (kind := "strict" if STRICT in queue else is_ordered(queue)) is False:
             return {}
         return {

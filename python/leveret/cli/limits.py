@@ -153,7 +153,7 @@ def release(
     """Free permits, so that parked jobs get them.
 
     This is for permits whose jobs are lost, for example with a RabbitMQ queue that was deleted. A job that still exists
-    runs without its permit, so more jobs may run than the limit allows.
+    runs without its permit, so more jobs may run than the limit allows, or overtake it in strict order.
     """
     _common.refuse_blanks("name", "jobs")
     if not (lost or name or jobs):
@@ -167,7 +167,7 @@ def release(
     ]
     what = counted(len(found), "permit")
     if found and not yes:
-        question = f"Free {what} at {broker.where()}? Jobs that still exist then run beyond their limit."
+        question = f"Free {what} at {broker.where()}? Jobs that still exist then run beyond their limit or order."
         _common.confirm(f"free {what}", question)
     permits.release(broker, found)
     _common.report(url, {"released": len(found)}, f"freed {what}", as_json=as_json)

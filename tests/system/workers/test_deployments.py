@@ -162,7 +162,7 @@ def test_a_former_queue_is_left_alone_with_given_queues_and_among_applications(s
     assert burst(new) == 0
 
 
-@row("`ordered=True` is removed")
+@row("`ordered` is removed, or gets another `key`")
 @pytest.mark.parametrize("site", WITH_STORES, indirect=True)
 def test_ordered_jobs_run_after_their_task_is_no_longer_ordered(site):
     old, new = site(mail("ordered=True, key='to'")), site(mail(body="return time.monotonic()"))
@@ -185,7 +185,7 @@ def test_an_ordered_job_reaches_its_worker_although_an_older_one_has_the_queue(s
             assert [each.mail.send("ann").result(PATIENCE) for each in (new, old)] == ["ann", "ann"]
 
 
-@row("`ordered=True` is added")
+@row("`ordered` is added")
 @row("`unique_until` is added or removed")
 @pytest.mark.parametrize(
     "settings", [("", "ordered=True, key='to'"), ("", "unique_until='end'"), ("unique_until='end'", "")]
@@ -233,7 +233,24 @@ def test_a_strict_class_refuses_the_field_of_another_version(site):
         job.result(PATIENCE)
 
 
-@row("an ordered task gets another queue")
+@LONG
+def test_the_check_finds_strict_jobs_that_would_be_overtaken_and_knows_a_rate_with_a_cost(site):
+    def version(queue, ordered, limit="leveret.at_most(1, per=3600, cost='pages')"):
+        other = "\n@app.task(queue='old', ordered='strict', key='to')\ndef stays(to): pass\n"
+        return site(mail(f"queue={queue!r}, ordered={ordered!r}, key='to', limit={limit}", "to, pages=1") + other)
+
+    old = version("old", "strict")
+    old.mail.send_many([("ann",)] * 3)
+    burst(old)
+    assert problems(old) == []
+    assert (
+        problems(version("new", "strict"))
+        == problems(version("old", ordered=True, limit=[]))
+        == [("order_not_kept", 2)]
+    )
+
+
+@row("an ordered task gets another queue, or the other kind of order")
 @LONG
 def test_the_check_and_the_worker_say_that_a_moved_task_loses_its_order(site):
     old, new = (site(mail(f"queue={queue!r}, ordered=True, key='to'")) for queue in ("old", "new"))
