@@ -20,6 +20,7 @@ from leveret._tasks.publishing import connection_of
 from faults.application import TASK_SETTINGS, name_in
 from faults.asking import listed
 from faults.cast import children_of
+from faults.customers import change_plan, chat, line_up, set_numbers
 from faults.holdups import change_password, cut_off, fill_window, refuse_replies, run_long_job
 from faults.lives import REWIND, STARTS_ONCE
 from faults.plan import (
@@ -301,6 +302,10 @@ OPERATORS = {
     "erase": Action(Odds(1, "store"), erase),
     "tell": Action(Odds(1, "sql"), tell),
     "send again": Action(Odds(1.5, "store"), send_again),
+    "set numbers": Action(Odds(2.5, "sql"), set_numbers),
+    "change a plan": Action(Odds(1.5, "sql"), change_plan),
+    "line up": Action(Odds(1.5, "sql"), line_up),
+    "a chat": Action(Odds(1, "sql"), chat),
     "look": Action(Odds(1.5), look),
     "clear up": Action(Odds(1), clear_up),
     "more workers": Action(Odds(1, "processes"), lambda day, _chance: day.start_worker()),

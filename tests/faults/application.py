@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import leveret
 
 from faults.ledger import HOLD, LONG, Ledger
-from faults.plan import CALL, PERMITS, QUEUES, RETRIES, TOKENS
+from faults.plan import CALL, LIMITS, PERMITS, QUEUES, RETRIES, TOKENS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -51,7 +51,8 @@ class Hears(leveret.Middleware):
 
 TASK_SETTINGS: dict[str, Callable[[Ledger], dict[str, Any]]] = {
     "order": lambda _: {"ordered": True, "key": "name"},
-    "limit": lambda _: {"limit": leveret.at_most(PERMITS, name="permits")},
+    "strict": lambda _: {"ordered": "strict", "key": "name"},
+    "limit": lambda _: {"limit": leveret.at_most(PERMITS, header="customer", name="permits")},
     "cost": lambda _: {
         "limit": [
             leveret.at_most(TOKENS, cost="tokens", name="tokens"),
@@ -67,13 +68,24 @@ TASK_SETTINGS: dict[str, Callable[[Ledger], dict[str, Any]]] = {
 """The features that belong to a task, not to a send. A day has a task for each combination of those that it uses."""
 
 
-_APART = ("order limit", "order batch", "payment batch", "order catch", "coroutine catch", "batch catch")
+_APART = (
+    "order limit",
+    "order batch",
+    "payment batch",
+    "order catch",
+    "coroutine catch",
+    "batch catch",
+    "order strict",
+    "strict batch",
+)
 
 
 def task_name(features: Iterable[str]) -> str:
     """Return the name of the task for jobs with these features."""
     if "digest" in features:
         return "digest"
+    if "seat" in features:
+        return "seat"
     return "-".join(["work", *(name for name in TASK_SETTINGS if name in features)])
 
 
@@ -98,7 +110,7 @@ def _can_be_combined(features: set[str]) -> bool:
 
 def note_sending(ledger: Ledger, planned: Planned) -> None:
     """Note what is planned for a job that is about to be sent."""
-    fields = {name: planned[name] for name in ("features", "options", "fails")}
+    fields = {name: planned[name] for name in ("features", "options", "fails", "tokens")}
     ledger.note("sending", planned["name"], **fields, children=[child["name"] for child in planned["children"]])
 
 
@@ -118,6 +130,8 @@ class Site:
         self._add_tasks([name for name in TASK_SETTINGS if name in features])
         if "digest" in features:
             self._add_digest()
+        if "seat" in features:
+            self._add_seat()
         if "native" in features:
             self._add_native()
         if "django" in features:
@@ -165,6 +179,13 @@ class Site:
         def digest(jobs: list[dict[str, Any]]) -> list[str | BaseException]:
             with self.call(jobs) as results:
                 return results
+
+    def _add_seat(self) -> None:
+        limit = leveret.at_most(LIMITS["seats"], header="customer", until="end", name="seats")
+
+        @self.app.task(name="seat", queue=QUEUES[0], limit=limit)
+        def seat(name: str, planned: dict[str, Any]) -> str:
+            return self.work(name, planned)
 
     def _add_native(self) -> None:
         @self.app.native(name="native")

@@ -35,6 +35,7 @@ class Code(NamedTuple):
     limit_name: str = "limit{}"
     """It stays when the task is renamed."""
     ordered: bool = False
+    strict: bool = False
     unique: bool = False
     every: int = 0
     """Seconds between the ticks of its schedule."""
@@ -57,6 +58,8 @@ class Change(NamedTuple):
     new: Any
     needs: str = ""
     """What the set-up must have."""
+    beside: str = ""
+    """A field that is true in both releases."""
 
 
 CHANGES = {
@@ -79,6 +82,11 @@ CHANGES = {
     "a limit is lowered": Change("limit", 2, 1, "sql"),
     "ordering comes": Change("ordered", old=False, new=True),
     "ordering goes": Change("ordered", old=True, new=False),
+    "strict order comes": Change("strict", old=False, new=True, needs="sql"),
+    "strict order goes": Change("strict", old=True, new=False, needs="sql"),
+    "a strict task gets a limit": Change("limit", 0, 1, "sql", "strict"),
+    "a strict task loses its limit": Change("limit", 1, 0, "sql", "strict"),
+    "a strict task's limit is lowered": Change("limit", 2, 1, "sql", "strict"),
     "uniqueness comes": Change("unique", old=False, new=True, needs="store"),
     "uniqueness goes": Change("unique", old=True, new=False, needs="store"),
     "a schedule comes": Change("every", 0, 1),
@@ -116,12 +124,14 @@ class Deployment(NamedTuple):
 def _plan_task(chance: Random, number: int, has: set[str]) -> tuple[list[str], tuple[Code, Code]]:
     """Choose one or two changes, and some settings that both releases have."""
     possible = [name for name, change in CHANGES.items() if {*change.needs.split()} <= has]
+    plain = [name for name in possible if not CHANGES[name].beside]
     while True:
-        stays = {CHANGES[name].field: CHANGES[name].old for name in chance.sample(possible, 5) if CHANGES[name].old}
+        stays = {CHANGES[name].field: CHANGES[name].old for name in chance.sample(plain, 5) if CHANGES[name].old}
         chosen = {CHANGES[name].field: name for name in chance.sample(possible, chance.choice((1, 2)))}
+        stays |= {CHANGES[name].beside: True for name in chosen.values() if CHANGES[name].beside}
         old = Code(**stays | {field: CHANGES[name].old for field, name in chosen.items()})
         new = old._replace(**{field: CHANGES[name].new for field, name in chosen.items()})
-        if not any(code.ordered and (code.limit or code.is_workflow) for code in (old, new)):  # Leveret refuses these
+        if not any(code.ordered and (code.strict or code.limit or code.is_workflow) for code in (old, new)):  # refused
             old, new = (Code(*(v.format(number) if isinstance(v, str) else v for v in code)) for code in (old, new))
             return [*chosen.values()], (old, new)
 

@@ -154,7 +154,9 @@ class Day(ABC):
         for job in jobs:
             note_sending(self.ledger, asdict(job))
         self.with_tenants += jobs if "tenant" in features else ()
-        if "send_many" in features:
+        if "transaction" in features:
+            sent = self._send_in_transaction(jobs)
+        elif "send_many" in features:
             handles = self._sender(jobs[0]).send_many(map(self._arguments, jobs))
             sent = [self._accepted(job, handle) for job, handle in zip(jobs, handles, strict=True)]
         elif "threads" in features:
@@ -186,9 +188,20 @@ class Day(ABC):
             return job.name, planned, job.tokens, *LOOK_ALIKES[job.look_alike]
         return (job.name, planned, job.tokens) if "cost" in job.features else (job.name, planned)
 
-    def _send_plainly(self, job: Job, **changes: Any) -> leveret.Job[Any]:
+    def _send_in_transaction(self, jobs: Sequence[Job]) -> list[Sent]:
+        import psycopg  # noqa: PLC0415 - only days that use it take the time
+
+        with psycopg.connect(self.url, target_session_attrs="read-write") as connection:
+            if "send_many" in jobs[0].features:
+                handles = self._sender(jobs[0]).options(transaction=connection).send_many(map(self._arguments, jobs))
+            else:
+                handles = [self._send_plainly(job, connection) for job in jobs]
+        return [self._accepted(job, handle) for job, handle in zip(jobs, handles, strict=True)]
+
+    def _send_plainly(self, job: Job, transaction: object = None, **changes: Any) -> leveret.Job[Any]:
         keywords = zip(("tenant", "document"), LOOK_ALIKES[job.look_alike], strict=True) if job.by_keywords else ()
-        return self._sender(job).send(*self._arguments(job, **changes), **dict(keywords))
+        sender = self._sender(job).options(transaction=transaction) if transaction else self._sender(job)
+        return sender.send(*self._arguments(job, **changes), **dict(keywords))
 
     def _send_one(self, job: Job) -> Sent:
         send = next((send for name, send in self._WAYS.items() if name in job.features), None)
@@ -290,13 +303,21 @@ class Day(ABC):
         ]
         counted = {name: [getattr(queue, name, None) for queue in queues] for name in COUNTED}
         counts = {name: sum(filter(None, each)) for name, each in counted.items()}
-        permits = [(each.running, each.waiting) for each in self.app.limits()] if "limit" in self.plan.features else []
-        fields = {"since": since, "last": last, "alive": [*alive], "counts": counts, "permits": permits}
+        fields = {"since": since, "last": last, "alive": [*alive], "counts": counts, "permits": self._permits()}
         rest = Entry(time=time.monotonic(), what="rest", job="", **fields)
         story = Story(sorted([*self.ledger.read(), *entries, rest], key=lambda entry: entry.time))
         if any(each.what in {"sending", "began", "left", "fault"} and each.time > since for each in story.entries):
             return [], [Breach(7, "", "the jobs do not come to rest")]
         return [*entries, rest], judge(story, check_rest(story, rest)).breaches
+
+    def _permits(self) -> list[tuple[int, int]]:
+        """Count the running and parked jobs of each key. An idle key may be listed only for a number that was set."""
+        numbered = {(each.limit, each.key) for each in self.story().others["set"]}
+        return [
+            (each.running, each.waiting)
+            for each in (self.app.limits() if "sql" in self.plan.has else ())
+            if each.running or each.waiting or (each.name, each.key) not in numbered
+        ]
 
     def note_all(self, entries: Iterable[Entry]) -> None:
         """Write entries into the ledger."""

@@ -88,13 +88,15 @@ class DeployDay(RealDay):
         has = {
             "send_many": chance.random() < 0.5 and not code.unique,
             "order": code.ordered,
+            "strict": code.strict,
             "limit": any(each.limit for each in codes),
             "receive": code.is_workflow,
             MISFIT: any(refusal(code, each) == DEAD for each in codes),
         }
         options = {"task": number, "release": self._of_senders, "queue": code.queue, "max_retries": code.retries}
-        options |= {"delay": chance.uniform(1, 10)} if chance.random() < 0.35 and may_delay else {}
-        options |= {"priority": chance.choice(("high", "low"))} if chance.random() < 0.2 and not code.ordered else {}
+        options |= {"delay": chance.uniform(1, 10)} if chance.random() < 0.35 and may_delay and not code.strict else {}
+        if chance.random() < 0.2 and not (code.ordered or code.strict):
+            options["priority"] = chance.choice(("high", "low"))
         return [
             Job(
                 f"{name}-{place}",
@@ -229,7 +231,7 @@ class DeployDay(RealDay):
         self.ledger.note("settled")
 
     def _start_rescuer(self, release: int) -> None:
-        """Follow the warnings' advice. The nine rules then show that no job was lost while it could not run."""
+        """Follow the warnings' advice. The other rules then show that no job was lost while it could not run."""
         codes = [code for both in self._deployment.tasks if both[release].name for code in both if code.name]
         queues = {f"--queue={code.queue}" for code in codes} | {f"--ordered={c.queue}" for c in codes if c.ordered}
         for worker in self.workers[1:]:  # a returned job finds the right worker by chance

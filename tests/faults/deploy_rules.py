@@ -26,6 +26,7 @@ from itertools import combinations
 from typing import TYPE_CHECKING, NamedTuple
 
 from faults.changes import NEW, OLD, Code
+from faults.gate_rules import turn_of
 from faults.rules import LAST_SECOND, Breach
 
 if TYPE_CHECKING:
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
     from faults.ledger import Entry
     from faults.lives import Life, Story
 
-RULE = 10
+RULE = 12
 WORDS = "After a deployment, each waiting job runs as the new code says, or somebody is told at once why it cannot."
 DEAD = "bad_arguments"
 TAKEOVER = 5.0
@@ -95,10 +96,23 @@ def _is_undisturbed(life: Life) -> bool:
     return life.accepted < math.inf and not life.actions and not life.faults
 
 
+def _held_up(story: Story, release: int, time: float) -> set[str]:
+    """Return the jobs in strict order that are behind one which the release cannot run. That one keeps its turn."""
+    strict = [(task, life) for task in _tasks(story) for life in task.lives if turn_of(life)]
+    waiting = [(task, life) for task, life in strict if _end(life) >= time or life.times_of("replay")]
+    stuck = [life for task, life in waiting if task.obstacle(life, release, time)]
+    return {
+        life.name
+        for _, life in waiting
+        if any(turn_of(first) == turn_of(life) and first.planned.time < life.planned.time for first in stuck)
+    }
+
+
 def _left_behind(task: Task, time: float) -> Iterator[Breach]:
     (deployed,) = task.story.others["deployed"]
+    held_up = _held_up(task.story, deployed.release, time)
     for life in task.lives:
-        if _end(life) < time or life.may_be_gone or life.times_of("cancel"):
+        if _end(life) < time or life.may_be_gone or life.times_of("cancel") or life.name in held_up:
             continue
         sender, obstacle = task.sender(life), task.obstacle(life, deployed.release, time)
         if task.may_be_unread(life, deployed.release) and task.has_warned("queue_not_read", sender.queue, time):
@@ -159,7 +173,8 @@ def check_limit(task: Task) -> Iterator[Breach]:
     for deployed in task.story.others["deployed"]:
         most = task.codes[deployed.release].limit or math.inf
         lives = [life for life in filter(_is_undisturbed, task.lives) if life.planned.time > deployed.time]
-        runs = [(life, run) for life in lives for run in life.runs]
+        settled = min((each.time for each in task.story.others["settled"]), default=math.inf)  # then both releases run
+        runs = [(life, run) for life in lives for run in life.runs if run.began < settled]
         for life, run in runs:
             if sum(other.began <= run.began < other.left for _, other in runs) > most:
                 yield Breach(RULE, life.name, f"it ran above the limit of {most}")
@@ -216,6 +231,7 @@ def _lay_still(life: Life, checked: Entry) -> bool:
     before, after = [run for run in life.runs if run.left < since], [r for r in life.runs if r.began > checked.time]
     is_delayed = life.planned.time + life.planned.options.get("delay", 0) > checked.time
     is_shown = "rabbitmq" not in life.story.day.has or ((before or is_delayed) and "order" not in life.planned.features)
+    is_shown = is_shown or "strict" in life.planned.features
     waited = life.accepted < checked.since and (after or is_delayed) and before + after == life.runs
     return bool(is_shown and waited and _is_undisturbed(life))
 
@@ -231,7 +247,7 @@ def check_prediction(task: Task) -> Iterator[Breach]:
                 yield Breach(RULE, life.name, f"leveret check has not predicted {obstacle}")
         lives = [life for life in task.lives if life.planned.time < checked.time]
         most = sum(bool(task.obstacle(life, release, math.inf)) or task.may_be_unread(life, release) for life in lives)
-        if all(code.ordered for code in task.codes) and other.queue != task.codes[release].queue:
+        if len({(code.queue, code.strict) for code in task.codes if code.ordered or code.strict}) > 1:
             ticks = [tick for tick in task.story.others["tick"] if tick.task == task.number and tick.due < checked.time]
             most = len(lives) + len(ticks)  # they would lose their order
         if named > most and not (other.every and refusal(other, task.codes[release])):  # ticks are not in the ledger

@@ -25,7 +25,7 @@ class EngineDay(Day):
 
     def __init__(self, plan: Plan, folder: Path) -> None:
         """Prepare it."""
-        super().__init__(plan, folder, Site(folder, "memory://", plan.features, takes_time=False))
+        super().__init__(plan, folder, Site(folder, "memory://", plan.declared, takes_time=False))
         self._engine = Engine(self.app)
         self._awaited: list[Sent] = []
         self._chains: dict[str, Any] = {}

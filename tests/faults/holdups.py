@@ -169,7 +169,7 @@ def cut_off(part: str, day: RealDay, chance: Random, how: str = "") -> None:
         singles = _plain(day, chance.choice(QUEUES), 2 * day.plan.threads * len(day.workers), seconds=0.2)
         for some in (singles, plan_targets(chance, day.new_name(), day.plan)):
             day.send(some)
-            jobs.extend(job for job in some if "limit" not in job.features)  # the victim may have the permits
+            jobs.extend(job for job in some if not {"limit", "strict"} & {*job.features})  # the victim has permits
 
     _resume_all(day)
     send_some()

@@ -3,7 +3,7 @@
 | what | who writes it | its fields |
 | --- | --- | --- |
 | day | the day | `has` (see SETUPS), `threads` of all workers, `slack` |
-| sending | before a send | `features`, `options`, `fails`, `children` |
+| sending | before a send | `features`, `options`, `fails`, `tokens`, `children` |
 | sent | after a send that was accepted | `id` |
 | sent again | after a second send with the same key | `duplicate`; `ended`: whether the first job had finished |
 | began | a handler | `run`, `attempt`, `worker`, `process`, `id` |
@@ -16,6 +16,9 @@
 | gave up | a sender whose wait has ended without an end of the job | `error` |
 | did | an operator, before the action | `action`; `jobs` or `queue`; `by_filter` if a filter means `jobs` |
 | done | an operator, after it | the same |
+| set | an operator, after `set_limit` or `reset_limit` | `limit`, `key`, `since`; `most`: None for a reset |
+| seats | an operator, from `app.limits()` | `key`, `most`, `running`, `waiting` |
+| lined up | an operator who has seen jobs parked behind a single permit | `jobs` |
 | fault | whoever breaks something | `name`, `kind`; if it is partial, `spared`: the other workers |
 | cut off | the same, when one worker loses a server | `worker`, `part`; `notice`: seconds until that must be noticed |
 | pulse | the day, up to four times a second | `healthy`: the processes of each such worker; `paused`: queues |

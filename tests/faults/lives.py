@@ -24,6 +24,8 @@ MISFIT = "misfit"
 """The feature of a job whose arguments one of the day's releases refuses. deploy_rules.py checks its death."""
 REWIND = "rewind"
 """The kind of fault after which the broker lacks its last commits."""
+CUT_OFF = 5.0
+"""Seconds after the end of an outage in which a worker may still run jobs that are not its own any more."""
 OUTCOMES = {
     "cancel": {"cancelled"},
     "purge": {"cancelled", "unknown"},
@@ -73,6 +75,11 @@ class Life:
     def starts_once(self) -> bool:
         """Whether it has `max_crashes=1`."""
         return bool(STARTS_ONCE & {*self.planned.features})
+
+    @property
+    def needs_permit(self) -> bool:
+        """Whether it may be parked for a limit, or for its turn."""
+        return bool({"limit", "strict"} & {*self.planned.features})
 
     @cached_property
     def accepted(self) -> float:
@@ -168,15 +175,13 @@ class Life:
             return {"succeeded"} | removed
         states = self._after([run for run in self.runs if run.began > replayed], rest, is_new=replayed == -math.inf)
         if self.faults:
-            states |= {"queued", "dead"} | (
-                {"parked"} if rewound > -math.inf or "limit" in self.planned.features else set()
-            )
+            states |= {"queued", "dead"} | ({"parked"} if rewound > -math.inf or self.needs_permit else set())
         elif states in ({"running"}, {"succeeded"}):
             return states
         return states | self.outcomes | removed
 
     def _after(self, runs: list[Run], rest: Entry, *, is_new: bool) -> set[str]:
-        waiting = {"queued", "parked"} if "limit" in self.planned.features else {"queued"}
+        waiting = {"queued", "parked"} if self.needs_permit else {"queued"}
         if not runs:
             return {"scheduled"} if is_new and self.planned.options.get("delay") == NEXT_WEEK else waiting
         if any(run.left == math.inf and run.process in rest.alive for run in runs):

@@ -22,6 +22,14 @@ NEXT_WEEK = 7 * 86_400
 PERMITS = 2
 TOKENS = 12
 """The limit of jobs with a cost."""
+LIMITS = {"permits": PERMITS, "tokens": TOKENS, "seats": 2}
+"""The numbers in the code. A job with the feature "seat" keeps its permit until its end."""
+CUSTOMERS = ("acme", "zenith")
+"""The keys of the limit "permits"."""
+CHATS = ("chat0", "chat1")
+"""The keys of jobs in strict order."""
+BROUGHT = {"a waiting batch": "digest", "change a plan": "seat", "line up": "seat", "a chat": "strict"}
+"""The actions whose own jobs need the task of a feature."""
 CALL = 8
 """The most jobs in a call of a batch task."""
 TENANT = 17
@@ -109,7 +117,15 @@ FEATURES = {
     "order": Feature(
         0.2, lambda chance, _: {"queue": QUEUES[0], "key": chance.randrange(3)}, "", _OTHER_TASKS, 40, days=0.25
     ),
-    "limit": Feature(0.2, lambda *_: {"queue": QUEUES[0]}, "sql", f"{_OTHER_TASKS} order", 30, days=0.5),
+    "strict": Feature(0.45, lambda chance, _: {"key": chance.choice(CHATS)}, "sql", f"{_OTHER_TASKS} order", 10, 0.5),
+    "limit": Feature(
+        0.3,
+        lambda chance, _: {"queue": QUEUES[0], "headers": {"customer": chance.choices(CUSTOMERS, (3, 1))[0]}},
+        "sql",
+        f"{_OTHER_TASKS} order",
+        30,
+        days=0.5,
+    ),
     "steps": Feature(0.2, needs="sql", excludes=_OTHER_TASKS, most=20),
     "undo": Feature(0.15, needs="sql", excludes=_OTHER_TASKS, most=20),
     "children": Feature(0.2, needs="sql", excludes=f"{_OTHER_TASKS} order", most=6),
@@ -121,9 +137,9 @@ FEATURES = {
     "payment": Feature(0.4, excludes=_OTHER_TASKS),  # its task has max_crashes=1
     "max_crashes": Feature(0.2, lambda *_: {"max_crashes": 1}, excludes="celery chain django payment"),
     "cost": Feature(0.6, needs="sql", most=30, requires="limit"),  # its failures hold the rate
-    "batch": Feature(0.4, excludes=f"{_OTHER_TASKS} {_WORKFLOW} order payment max_crashes", days=0.5),
+    "batch": Feature(0.4, excludes=f"{_OTHER_TASKS} {_WORKFLOW} order strict payment max_crashes", days=0.5),
     "priority": Feature(
-        0.3, lambda chance, _: {"priority": chance.choice(("high", "low"))}, excludes="celery chain django order"
+        0.3, lambda chance, _: {"priority": chance.choice(("high", "low"))}, excludes="celery chain django order strict"
     ),
     "idempotency_key": Feature(
         0.3, lambda _, name: {"idempotency_key": name}, "store", "send_many celery chain django"
@@ -141,11 +157,13 @@ FEATURES = {
         0.4,
         lambda _, name: {"unique_until": "start", "idempotency_key": name, "replace": True},
         "sql",
-        f"send_many {_OTHER_TASKS} order idempotency_key unique_until id",
+        f"send_many {_OTHER_TASKS} order strict idempotency_key unique_until id",
         most=20,
     ),
-    "delay": Feature(0.2, lambda chance, _: {"delay": chance.uniform(0.05, 1.5)}, excludes="celery chain django"),
-    "next_week": Feature(0.1, lambda *_: {"delay": NEXT_WEEK}, excludes="celery chain django delay", days=0.3),
+    "delay": Feature(
+        0.2, lambda chance, _: {"delay": chance.uniform(0.05, 1.5)}, excludes="celery chain django strict"
+    ),
+    "next_week": Feature(0.1, lambda *_: {"delay": NEXT_WEEK}, excludes="celery chain django strict delay", days=0.3),
     "expiry": Feature(
         0.15, lambda chance, _: {"expires": chance.uniform(0.01, 2)}, excludes="celery chain django delay next_week"
     ),
@@ -154,6 +172,7 @@ FEATURES = {
     "ignore_result": Feature(0.2, lambda *_: {"ignore_result": True}, excludes="celery chain django receive"),
     "large": Feature(0.25, excludes="native", most=4, days=0.4),  # its argument, its children's, and a step
     "tenant": Feature(0.4, excludes=f"send_many {_OTHER_TASKS} batch", days=0.5),
+    "transaction": Feature(0.3, needs="postgresql", excludes="threads celery chain django replace"),
 }
 RETRIES = 3
 """Of jobs that have no option for it."""
@@ -202,6 +221,11 @@ class Plan:
         """The names of what happens."""
         return {step.action for step in self.steps}
 
+    @property
+    def declared(self) -> list[str]:
+        """The features for which its application has tasks."""
+        return self.features + [feature for action, feature in BROUGHT.items() if action in self.actions]
+
 
 def _features(chance: Random, of_day: Iterable[str]) -> list[str]:
     chosen: list[str] = []
@@ -228,7 +252,7 @@ def plan_send(chance: Random, name: str, plan: Plan, work: float, wanted: Iterab
     features = list(dict.fromkeys([*_features(chance, plan.features), *wanted]))
     sizes = (3, 20, 60, 300) if "send_many" in features else (1, 3, 10, 40)
     count = min(chance.choice(sizes[: 4 if "processes" in plan.has else 2]), *(FEATURES[f].most for f in features), 300)
-    side_by_side = 1 if "order" in features else PERMITS if "limit" in features else plan.threads
+    side_by_side = 1 if {"order", "strict"} & {*features} else PERMITS if "limit" in features else plan.threads
     queue, seed = chance.choice(QUEUES), chance.randrange(1000)
     jobs = []
     for number, seconds in enumerate(_times(chance, count, work * side_by_side)):
@@ -250,8 +274,11 @@ def plan_send(chance: Random, name: str, plan: Plan, work: float, wanted: Iterab
 
 def plan_targets(chance: Random, name: str, plan: Plan, *wanted: str) -> tuple[Job, ...]:
     """Plan a few jobs for an aimed kill. They have no feature that would keep them from starting soon."""
-    prompt = {"send_many", "limit", "steps", "ended", "payment", "max_crashes", "priority", "ignore_result"}
-    return plan_send(chance, name, replace(plan, features=[f for f in plan.features if f in prompt]), 0.3, wanted)[:6]
+    prompt = {"send_many", "strict", "limit", "steps", "ended", "payment", "max_crashes", "priority", "ignore_result"}
+    jobs = plan_send(chance, name, replace(plan, features=[f for f in plan.features if f in prompt]), 0.3, wanted)[:6]
+    for job in jobs:
+        job.options |= {"key": name} if "strict" in job.features else {}
+    return jobs
 
 
 def plan_batch(chance: Random, name: str, plan: Plan, seconds: float) -> tuple[Job, ...]:

@@ -24,7 +24,7 @@ RECOVERY = 30.0
 """Seconds in which a silent worker loses its jobs, and in which workers connect again after an outage."""
 AFTER_A_KILL = 10.0
 """Seconds that a message in quarantine may wait to run alone."""
-_NOT_READY = {"order", "limit", "digest"}
+_NOT_READY = {"order", "strict", "limit", "digest"}
 """Features of jobs that wait for more than a thread."""
 IN_TURN = "in turn"
 """The feature of an ordered job that is ready once no other ordered job runs, because no worker is cut off."""

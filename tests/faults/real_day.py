@@ -73,9 +73,8 @@ class RealDay(Day):
 
     def __init__(self, plan: Plan, folder: Path, broker: FaultyBroker, slack: float) -> None:
         """Prepare it, with a broker that runs."""
-        features = plan.features + (["digest"] if "a waiting batch" in plan.actions else [])
-        super().__init__(plan, folder, Site(folder, broker.direct_url, features), slack)
-        (folder / SETTINGS).write_text(json.dumps({"url": broker.url, "features": features}))
+        super().__init__(plan, folder, Site(folder, broker.direct_url, plan.declared), slack)
+        (folder / SETTINGS).write_text(json.dumps({"url": broker.url, "features": plan.declared}))
         self.url = broker.direct_url
         self.broker = broker
         self.workers: list[Actor] = []

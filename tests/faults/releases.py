@@ -105,6 +105,7 @@ def declare(site: Site, code: Code, release: int) -> Any:
     settings = {"name": code.name, "queue": code.queue, "max_retries": code.retries, "backoff": BACKOFF}
     settings |= {"limit": leveret.at_most(code.limit, name=code.limit_name)} if code.limit else {}
     settings |= {"ordered": True, "key": "key"} if code.ordered else {}
+    settings |= {"ordered": "strict", "key": "key"} if code.strict else {}
     settings |= {"unique_until": "end", "idempotency_key": "key"} if code.unique else {}
     settings |= {"version": code.version} if code.version else {}
     return site.app.task(**settings)(_handler(site, code, release))

@@ -1,4 +1,4 @@
-"""Holds the ledger of a day against the nine rules of a job's life.
+"""Holds the ledger of a day against the rules of a job's life.
 
 docs/production/guarantees.md has them in the same words.
 
@@ -13,7 +13,8 @@ from itertools import combinations, pairwise
 from typing import TYPE_CHECKING, NamedTuple
 
 from faults.flow_checker import Line, check_steps
-from faults.lives import REWIND, STATES, UNFINISHED, Story
+from faults.gate_rules import jobs_above_limits, overtaken_jobs, wrong_permits, wrong_priorities
+from faults.lives import CUT_OFF, REWIND, STATES, UNFINISHED, Story
 from faults.progress import late_jobs
 
 if TYPE_CHECKING:
@@ -41,11 +42,13 @@ RULES = {
     9: "While a healthy worker of its queue is idle, no ready job waits longer than about 10 seconds. A long job, a "
     "batch task that waits, a sender whose results are refused, or a worker that has lost a server holds up no other "
     "job for longer.",
+    10: "A job in strict order begins only after the one before it of its key has ended. A replay goes to the end of "
+    "its key.",
+    11: "A limit gives out permits up to the number in force, and no more. The most urgent job gets the next one, "
+    "but each lower level gets one in ten.",
 }
 LAST_SECOND = 1.0
 """Of rule 2. The day's `slack` is added to it."""
-CUT_OFF = 5.0
-"""Seconds after the end of an outage in which a worker may still run jobs that are not its own any more."""
 COUNTED = {
     "ready_jobs": "queued",
     "running_jobs": "running",
@@ -111,6 +114,8 @@ def _may_have_returned(life: Life, fault: Entry, breach: Breach) -> bool:
 
 def _may_go_back(life: Life) -> bool:
     """Tell whether the job's retry or delay may be in RabbitMQ and not in a store."""
+    if "strict" in life.planned.features:
+        return False
     if "sql" not in life.story.day.has or "order" in life.planned.features:
         return True
     has_no_result = "ignore_result" in life.planned.features
@@ -150,7 +155,7 @@ def _has_two_copies(story: Story, breach: Breach) -> bool:
 
 def _was_rewound(story: Story, breach: Breach) -> bool:
     rewinds = [fault for fault in story.lives[breach.job].faults if fault.kind == REWIND] if breach.job else []
-    covered = breach.rule in {2, 3, 4, 8} or breach.kind == "went back"
+    covered = breach.rule in {2, 3, 4, 8, 10} or breach.kind == "went back"
     return covered and breach.kind != "beside itself" and any(fault.since < breach.time for fault in rewinds)
 
 
@@ -490,6 +495,13 @@ def check_cancel_all(life: Life) -> Iterator[Breach]:
                 yield Breach(3, life.name, "it went on without a child that was cancelled with it", time=did.time)
 
 
+def check_gates(story: Story) -> Iterator[Breach]:
+    """Check rules 10 and 11."""
+    yield from (Breach(10, job, text, time=time) for job, text, time in overtaken_jobs(story))
+    for check in (jobs_above_limits, wrong_permits, wrong_priorities):
+        yield from (Breach(11, job, text) for job, text in check(story))
+
+
 def _for_each_job(check: Callable[[Life], Iterator[Breach]]) -> Callable[[Story], Iterator[Breach]]:
     return lambda story: (breach for life in story.lives.values() for breach in check(life))
 
@@ -501,6 +513,7 @@ CHECKS: tuple[Callable[[Story], Iterator[Breach]], ...] = (
     check_unbegun,
     check_quarantine,
     check_restless,
+    check_gates,
     lambda story: (Breach(9, job, text) for job, text in late_jobs(story)),
     lambda story: (breach for rest in story.others["rest"] for breach in check_rest(story, rest)),
 )

@@ -23,7 +23,7 @@ class Rollout(Book):
 
     def __init__(self, change: str) -> None:
         super().__init__()
-        field, *values, _ = CHANGES[change]
+        field, *values, _, _ = CHANGES[change]
         self.codes = [Code(**{field: value}) for value in values]
         self.note("releases", tasks=[self.codes])
 
@@ -171,6 +171,15 @@ def test_a_breach_is_told_from_a_good_ledger(words: str) -> None:
     assert texts_of(good(Rollout(change))) == []
     (text,) = texts_of(bad(Rollout(change)))
     assert words in text
+
+
+def test_a_returned_job_holds_up_only_the_strict_jobs_behind_it() -> None:
+    def waiting(first: int, second: int, *features: str) -> list[str]:
+        day = Rollout("a task is renamed").job(first, "a", *features).job(second, "b", *features)
+        return texts_of(day.deployed().warned("job_returned").settled())
+
+    assert waiting(OLD, NEW, "strict") == []
+    assert waiting(NEW, OLD, "strict") == waiting(OLD, NEW) == ["it still waits, and the code could run it"]
 
 
 def test_fifty_seeds_have_each_change_and_each_kind_of_rollout() -> None:

@@ -120,6 +120,51 @@ class Book:
             self.note("saw", f"job-{number}", by="sender", state="dead")
         return self
 
+    def of(self, job: str) -> Self:
+        self._job = job
+        return self
+
+    def chat(self, *features: str, key: int = 0) -> Self:
+        """Send the jobs a and b in strict order."""
+        return self.send("strict", *features, key=0).send("strict", *features, job="b", key=key).of("a")
+
+    def chat_from_threads(self) -> Self:
+        first, _, second, _ = self.chat("threads").entries[-4:]
+        second.time = first.time
+        self.entries.sort(key=lambda entry: entry.time)
+        return self
+
+    def replayed_chat(self) -> Self:
+        return self.chat().run("raised").run("raised", 1).saw("dead").do("replay")
+
+    def number(self, most: int | None, key: str | None = "acme", limit: str = "permits") -> Self:
+        return self.note("set", "", limit=limit, key=key, most=most, since=self.now + 0.05)
+
+    def limited(self, jobs: str, *features: str, tokens: int = 1) -> Self:
+        for job in jobs:
+            self.send("limit", *features, job=job, headers={"customer": "acme"}).entries[-2].tokens = tokens
+        return self
+
+    def together(self, jobs: str) -> Self:
+        for job in jobs:
+            self.of(job).begin()
+        for job in reversed(jobs):
+            self.of(job).leave()
+        return self
+
+    def seats(self, most: int, running: int) -> Self:
+        return self.note("seats", "", key="acme", most=most, running=running, waiting=1)
+
+    def line(self, levels: str) -> Self:
+        """Line up jobs, and run them in this order. Each letter is the first of a priority."""
+        jobs = {f"job-{n}": {"h": "high", "n": "normal", "l": "low"}[letter] for n, letter in enumerate(levels)}
+        for job, level in jobs.items():
+            self.send("limit", job=job, priority=level)
+        self.note("lined up", "", jobs=[*jobs])
+        for job in jobs:
+            self.of(job).run()
+        return self
+
 
 GOOD = {
     "a retry": Book().send().run("raised").run(attempt=1).saw("succeeded").rest("succeeded", last=True),
@@ -154,6 +199,19 @@ GOOD = {
     "a worker has its store again": Book().cut_off().pulses(20).fault("outage", spared=[2]).send().run(),
     "overtaken on RabbitMQ": Book("rabbitmq").overtaken(),
     "repeated after a partial outage": Book().send().run().fault("outage", spared=[2]).begin(worker=2),
+    "a turn through a retry": Book().chat().run("raised").run(attempt=1).of("b").run(),
+    "a wait for a turn": Book().chat().run("waits").pulses(20).rest(parked=2),
+    "a turn after a cancellation": Book().chat().run("waits").do("cancel").of("b").run(),
+    "two keys": Book().chat(key=1).together("ba"),
+    "sends that overlap": Book().chat_from_threads().of("b").run().of("a").run(),
+    "a replay at the end of its key": Book().replayed_chat().of("b").run().of("a").run(),
+    "an attempt that is cut off": Book().chat().begin(worker=2).fault("outage").run().of("b").run().of("a").leave(),
+    "a raised number": Book().limited("abc").number(3).together("abc"),
+    "a key's own number": Book().number(3).number(1, None).limited("abc").together("abc"),
+    "permits from before a lowering": Book().limited("ab").number(1).together("ab"),
+    "a cost above the number": Book().number(4, None, "tokens").limited("a", "cost", tokens=5).run(),
+    "seats from before a lowering": Book().seats(2, 2).number(1, limit="seats").seats(1, 2).seats(1, 2),
+    "priorities": Book().line("hhhhnhhhhlhhhhnnnll"),
 }
 BROKEN = {
     "twice": (1, Book().send().run().run()),
@@ -219,6 +277,24 @@ BROKEN = {
     ),
     "overtaken behind a long job": (9, Book().overtaken()),
     "taken without a store": (9, Book("rabbitmq+store").cut_off().pulses(11).send().run()),
+    "overtaken before its first run": (10, Book().chat().of("b").run().of("a").run()),
+    "overtaken in a retry": (10, Book().chat().run("raised").of("b").run().of("a").run(attempt=1)),
+    "overtaken in a wait that is cancelled": (10, Book().chat().run("waits").of("b").run().of("a").do("cancel")),
+    "overtaken after a kill": (10, Book().chat().begin().fault().of("b").run().of("a").run()),
+    "overtaken after an outage": (10, Book().chat().fault("outage").of("b").run().of("a").run()),
+    "two turns": (10, Book().chat_from_threads().together("ba")),
+    "a replay in its old place": (10, Book().replayed_chat().run().of("b").run()),
+    "above the code's number": (11, Book().number(3, "zenith").limited("abc").together("abc")),
+    "above a set number": (11, Book().number(1, None).limited("ab").together("ab")),
+    "above the number after a reset": (11, Book().number(3).number(None).limited("abc").together("abc")),
+    "above the costs": (11, Book().limited("ab", "cost", tokens=7).together("ab")),
+    "a seat is free during a wait": (11, Book().limited("abc", "seat").run("waits").together("ab").of("c").run()),
+    "a wrong number is listed": (11, Book().number(1, limit="seats").seats(2, 2)),
+    "parked after a raise": (11, Book().number(4, limit="seats").seats(4, 2)),
+    "a new seat after a lowering": (11, Book().number(1, limit="seats").seats(1, 1).seats(1, 2)),
+    "an urgent job behind a backlog": (11, Book().line("nnnh")),
+    "two low jobs first": (11, Book().line("lln")),
+    "a low job starves": (11, Book().line("hhhhnhhhhhl")),
 }
 EXCUSED: dict[str, tuple[str, Callable[[Book], Book]]] = {
     "RabbitMQ counts messages": ("rabbitmq+store", lambda book: book.send().rest()),
