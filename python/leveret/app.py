@@ -5,19 +5,15 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, overload
 
-from leveret._admin import app_limits
 from leveret._base.blocking import in_cell, refuse_in_loop
 from leveret._base.durations import seconds
-from leveret._base.errors import Unsupported
 from leveret._base.former_names import with_former_names
 from leveret._base.job_ids import split_id
 from leveret._jobs.connection import GRACE
-from leveret._jobs.job import Ended, Job
 from leveret._tasks.batch_task import batch_task_of_app
 from leveret._tasks.middleware import checked_middleware
 from leveret._tasks.publishing import SendingConnection
 from leveret._tasks.registry import Registry, checked_name, sender_of
-from leveret._tasks.spec import spec_of
 from leveret._tasks.task import NativeTask, Task
 
 if TYPE_CHECKING:
@@ -29,10 +25,10 @@ if TYPE_CHECKING:
     from typing import Self, Unpack
     from uuid import UUID
 
-    from leveret._admin.info import QueueInfo, WorkerInfo
+    from leveret._admin.info import LimitInfo, QueueInfo, WorkerInfo
     from leveret._admin.job_info import JobInfo
     from leveret._admin.workflow_info import WorkflowInfo
-    from leveret._jobs.job import JobState
+    from leveret._jobs.job import Ended, Job, JobState
     from leveret._options.options import DefaultSettings, SendOptions
     from leveret._tasks.cron import When
     from leveret._tasks.current_job import CurrentJob
@@ -294,9 +290,35 @@ class App:
         names = {"default", "native"} | {task.queue for task in self.load().values()}
         return queues(self._connection.client(), sorted(names))
 
-    limits = app_limits.limits
-    set_limit = app_limits.set_limit
-    reset_limit = app_limits.reset_limit
+    def limits(self, name: str | None = None) -> Iterator[LimitInfo]:
+        """Yield each key that has jobs or a set number, of all limits or those with a name, as `leveret limits` does.
+
+        A limit without a name has that of its task. Keys are read in pages while you iterate: there may be millions.
+        """
+        from leveret._admin.limits import all_limits
+
+        return all_limits(self._connection.client(), name)
+
+    def set_limit(self, name: str, most: int, *, key: object = None, **which: float | timedelta | str | None) -> None:
+        """Give a limit another number than the code's, for one `key` or else all that have none, until `reset_limit`.
+
+        Raising it lets parked jobs start now, and lowering it takes back no permit. If several limits have the name,
+        choose by `per`, `cost` or `until` as in `at_most`, or `by` for the name of the key. None means "without it".
+
+        Raises:
+            NotFound: If neither the app nor the broker knows the limit.
+            TypeError, ValueError: If `most` is not from 1 to 1,000,000,000, or several limits fit.
+            Unsupported: On RabbitMQ without a SQL store.
+        """
+        from leveret._admin.limit_numbers import set_number
+
+        set_number(self._connection.client(), self.load().values(), name, most, key, which)
+
+    def reset_limit(self, name: str, *, key: object = None, **which: float | timedelta | str | None) -> None:
+        """Remove the number that `set_limit` has set with the same arguments, if there is one. Raises as that does."""
+        from leveret._admin.limit_numbers import RESET, set_number
+
+        set_number(self._connection.client(), self.load().values(), name, RESET, key, which)
 
     def workers(self) -> list[WorkerInfo]:
         """Return the workers of this broker with what they run, as `leveret inspect workers` shows them.
@@ -329,13 +351,9 @@ class App:
         Raises:
             TypeError, ValueError, BrokerUnavailable, PublishRefused, PublishUnknown, Unsupported, Closed: As in `send`.
         """
-        if isinstance(args, (str, bytes)) or not hasattr(args, "__iter__"):
-            raise TypeError(f'cannot send "{name}": args must be a list or tuple, not {type(args).__name__}')
-        if kwargs is not None and not hasattr(kwargs, "keys"):
-            raise TypeError(f'cannot send "{name}": kwargs must be a dict, not {type(kwargs).__name__}')
         from leveret._admin.default_queue import send_by_name
 
-        return send_by_name(self, name, args, kwargs or {}, options)
+        return send_by_name(self, name, args, kwargs, options)
 
     def args(self, name: str, /, *args: Any, **kwargs: Any) -> Args[...]:
         """Do what `task.args(…)` does, by the task's name, for programs that cannot import the task.
@@ -368,20 +386,9 @@ class App:
             ValueError: If the text is not a job id.
             Unsupported: If the broker does not keep results for other programs, as RabbitMQ without `results=`.
         """
-        message, line = split_id(id)
-        client = self._connection.client()
-        if not client.abilities().keeps_results:
-            raise Unsupported(
-                f"cannot look up job {id!r}: {client.where()} sends results only to the program that sent the job; "
-                'keep them in a store: App(results="redis://…"), postgresql://… or sqlite:///…, also for the workers'
-            )
-        from leveret._jobs.outcomes import Outcomes
+        from leveret._tasks.by_id import job_by_id
 
-        returns = Any if task is None else spec_of(task).compiled().returns
-        name, queue = ("", "") if task is None else (task.name, "")
-        record = Outcomes(self._connection, client, name, queue, returns, [(message, line)], wanted=True, stored=True)
-        record.by_id = True
-        return Job(record, 0, line)
+        return job_by_id(self._connection, id, task)
 
     def find_job(self, id: str | UUID, /) -> JobInfo | None:  # noqa: A002 - as above
         """Ask the broker for a job's task, arguments, state, times and attempts. Another program may have sent it.

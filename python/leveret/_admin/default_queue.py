@@ -44,9 +44,14 @@ def queues_by_task(client: Client) -> dict[str, set[str]]:
 
 
 def send_by_name(
-    app: AnyApp, name: str, args: Sequence[Any], kwargs: Mapping[str, Any], options: Mapping[str, Any]
+    app: AnyApp, name: str, args: Sequence[Any], kwargs: Mapping[str, Any] | None, options: Mapping[str, Any]
 ) -> Job[Any]:
     """Do what `App.send_task` describes. The first job that goes to the default queue is checked for a worker."""
+    if isinstance(args, (str, bytes)) or not hasattr(args, "__iter__"):
+        raise TypeError(f'cannot send "{name}": args must be a list or tuple, not {type(args).__name__}')
+    if kwargs is not None and not hasattr(kwargs, "keys"):
+        raise TypeError(f'cannot send "{name}": kwargs must be a dict, not {type(kwargs).__name__}')
+    kwargs = kwargs or {}
     sender, registry = sender_of(app, name), registry_of(app)
     check = app not in _checked and options.get("queue") is None and registry.defaults.get("queue") is None
     if check and name not in registry.tasks:

@@ -20,15 +20,20 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
+RESET = object()
+"""In place of a number. None is refused, because a caller may mean "no limit" by it."""
 _AT_ONCE = 200
 """Keys whose jobs one transaction lets out."""
 _NAMED = 20
 
 
 def set_number(  # noqa: PLR0913, PLR0917 - what the user gives, and where
-    client: Client, tasks: Iterable[Any], name: str, most: int | None, key: object, which: Mapping[str, Any]
+    client: Client, tasks: Iterable[Any], name: str, most: Any, key: object, which: Mapping[str, Any]
 ) -> bool:
-    """Do what `App.set_limit` does, or `reset_limit` if `most` is None. Return False if there was nothing to reset."""
+    """Do what `App.set_limit` does, or `reset_limit` if `most` is RESET. Return False if there was nothing to reset."""
+    if most is not RESET and not isinstance(most, int):
+        raise TypeError(f'cannot set the limit "{name}" to {most!r}: give an int, or call reset_limit')
+    most = None if most is RESET else most
     doing = f'cannot {"reset" if most is None else "set"} the limit "{name}"'
     if not client.abilities().keeps_gates:
         raise Unsupported(f"{doing}: {client.where()} has no SQL store; add ?results=postgresql://… to the URL")

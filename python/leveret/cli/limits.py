@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from leveret._admin import permits
-from leveret._admin.limit_numbers import set_number
+from leveret._admin.limit_numbers import RESET, set_number
 from leveret._admin.limits import find_limits, span
 from leveret._admin.wording import counted
 from leveret._base.durations import duration
@@ -131,7 +131,9 @@ def _change(name: str, most: int | None, key: str | None, url: str | None, as_js
     _common.refuse_blanks("key")
     tasks = _search.known_tasks(which.pop("target"), "the limits of the app")
     chosen = {word: None if value == "none" else value for word, value in which.items() if value is not None}
-    changes = set_number(_common.existing_broker(url, grace=5.0), tasks.values(), name, most, key, chosen)
+    changes = set_number(
+        _common.existing_broker(url, grace=5.0), tasks.values(), name, RESET if most is None else most, key, chosen
+    )
     done = f"is set to {most:,}" if most else "is reset" if changes else "had no number to reset"
     said = f"{name}{'' if key is None else f' for {key}'} {done}"
     _common.report(url, {"name": name, "key": key, "most": most}, _common.plain(said), as_json=as_json)

@@ -31,8 +31,8 @@ PUBLIC = {name: getattr(module, name) for module in MODULES for name in dir(modu
 SENDER = "app args check name options queue send send_async send_many send_many_async send_on_commit"
 SHOWN = {
     "App": """args as_completed as_completed_async batch_task close erase find_job job jobs limits load mark_done native
-        pause queues results results_async resume schedule schedules send_task task tasks url worker workers
-        workflow""",
+        pause queues reset_limit results results_async resume schedule schedules send_task set_limit task tasks url
+        worker workers workflow""",
     "Args": "keywords positional sender",
     "Children": "ends ends_async ids results results_async",
     "CurrentJob": """args call call_async cancelled deadline headers id kwargs last_attempt local_tick queue receive
