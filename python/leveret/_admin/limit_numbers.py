@@ -49,7 +49,7 @@ def set_number(  # noqa: PLR0913, PLR0917 - what the user gives, and where
         limit = _chosen(client, key_types, name, {**which, "per": per} if per else which, has_key=key is not None)
         text = _core.limit_key(msgspec.json.encode(key, enc_hook=to_builtins).decode(), key_types.get(limit, ""))
     except (TypeError, ValueError, NotFound) as error:
-        kind = next(each for each in (NotFound, TypeError, ValueError) if isinstance(error, each))
+        kind = next(each for each in (NotFound, TypeError, ValueError) if each in type(error).__mro__)
         raise kind(f"{doing}: {str(error).removeprefix('cannot make a limit: ')}") from None
     numbers, entry = NUMBERS + limit.removeprefix(LIMIT), "*" if key is None else f"={text}"
     changes = bool(most or client.read_entries(numbers, [entry])[0])
