@@ -209,6 +209,7 @@ struct worker_process {
     std::set<std::string> others;
     if (p.priorities) others = {priority_queue(kQueue, "high"), priority_queue(kQueue, "low")};
     if (p.limits) others.insert(permit_queue(kQueue));
+    if (p.limits && p.priorities) others.insert(permit_queue(priority_queue(kQueue, "high")));
     if (!others.empty()) l.after(milliseconds(d.below(500)), [this, others] { decisions->find_priorities(others); });
   }
 

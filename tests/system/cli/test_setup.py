@@ -31,7 +31,8 @@ def wanted(node: RabbitNode) -> dict[str, Any]:
         "leveret": (r"^leveret\.", {"queue-leader-locator": "balanced"}),
         "leveret.shop.mail": (
             (
-                r"^shop\.mail(\.(shard|ordered)\.[0-9]+|\.priority\.(high|low)|\.with-permit)?"
+                r"^shop\.mail(\.(shard|ordered)\.[0-9]+|\.priority\.(high|low)|(\.priority\.high)?\.with-permit"
+                r"|\.strict-order)?"
                 r"(\.dead|\.suspects|\.over-1mib)?$"
             ),
             {"queue-leader-locator": "balanced", **held},
