@@ -117,6 +117,6 @@ BEGIN
   RETURN QUERY SELECT mend(false);
   -- A restore without privileges does that. rights.sql mends it.
   RETURN QUERY SELECT 'every role that may use it may call all its functions' FROM pg_proc
-               WHERE oid = ANY (own_functions()) AND proname = 'v1_round' AND proacl IS NULL;
+               WHERE oid = ANY ((SELECT own_functions())::oid[]) AND proname = 'v1_round' AND proacl IS NULL;
 END $$;
 -- )sql"

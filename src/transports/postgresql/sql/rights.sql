@@ -12,6 +12,7 @@ DECLARE
                         v1_limit_gates, v1_longest_waits, v1_orders_keys, v1_place_at_gate,
                         as_text, as_json, as_number, as_time, lines_of, shown_id, main_queue, never_due}';
   each regprocedure;
+  own CONSTANT regprocedure[] := own_functions();  -- a query would call it for each function of each schema
   who oid := to_regrole(quote_ident(role));
 BEGIN
   IF part IS NULL OR part NOT IN ('reader', 'sender', 'worker') THEN
@@ -38,7 +39,7 @@ BEGIN
              AND NOT EXISTS (SELECT FROM aclexplode(relacl) WHERE grantee = who AND privilege_type = 'SELECT')) THEN
     EXECUTE format('GRANT SELECT ON jobs, dead_jobs, queues, workers TO %I', role);
   END IF;
-  FOR each IN SELECT oid FROM pg_proc WHERE oid = ANY (own_functions()) AND proname = ANY (functions)
+  FOR each IN SELECT oid FROM pg_proc WHERE oid = ANY (own) AND proname = ANY (functions)
               AND NOT EXISTS (SELECT FROM aclexplode(proacl) WHERE grantee = who) LOOP
     EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO %I', each, role);
   END LOOP;
