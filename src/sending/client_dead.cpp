@@ -145,7 +145,8 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
     const unix_ms now = s.events.wall();
     renew_id_since(job->id, job->line, s.ids.for_job(now));
     std::string to = job->turn.empty() ? queue : strict_queue(queue);
-    if (is_large(job->line += '\n')) to = large_queue(to);
+    job->line += '\n';
+    if (is_large(job->line)) to = large_queue(to);
     if (to != queue && !*has_queues) {
       needed->note(to, to);
       put_off->note(entry.cursor, entry.id);
