@@ -241,6 +241,19 @@ TEST_P(gates, messages_that_are_ahead_get_permits_first_and_the_oldest_wait_is_k
   EXPECT_EQ(gate_named(s, limit).waiting_since, core::time_of(p[3].msg.id));
 }
 
+TEST_P(gates, the_first_number_of_a_limit_applies_in_the_change_that_sets_it) {
+  side s(broker());
+  const std::string limit = fresh_limit();
+  park(s, wanting_permits(4, declared(s), limit, 1));
+  const core::number_keys at(limit);
+  core::gate_changes raising;
+  raising.kept.push_back({at.gate, "numbers"});
+  raising.entries.push_back({at.gate, "*", "3", true});
+  raising.returned.push_back({limit, {}});
+  change_gates(s, raising);
+  EXPECT_EQ(gate_named(s, limit).held, 3u);
+}
+
 TEST_P(gates, a_waiting_job_keeps_its_permit_until_a_purge_and_its_dropped_copy_does_not) {
   side s(broker());
   const std::string queue = declared(s);

@@ -132,6 +132,7 @@ class gate_store::gate_change {
       --g->failed;
     }
     g->failed += failed;
+    if (is_numbers_gate(g->name)) save(*g);  // `most_of` reads the table
     all_.added_ += cost_of(entry.value.size());
     filled_.insert(entry.gate);
     return std::nullopt;
