@@ -12,5 +12,5 @@ def test_what_it_replaces_is_there_once(mutant: Mutant | RuleMutant) -> None:
     assert (ROOT / mutant.file).read_text().count(mutant.old) == 1
 
 
-def test_each_of_the_nine_rules_has_one() -> None:
-    assert {mutant.rule for mutant in MUTANTS if isinstance(mutant, RuleMutant)} == {*range(1, 10)}
+def test_each_of_the_eleven_rules_has_one() -> None:
+    assert {mutant.rule for mutant in MUTANTS if isinstance(mutant, RuleMutant)} == {*range(1, 12)}
