@@ -104,8 +104,8 @@ def declare(kind: Any, name: str | None, given: Mapping[str, Any], function: Any
     code = getattr(function, "__code__", None)
     if isinstance(function, (staticmethod, classmethod)) or code is None:
         raise TypeError(f"cannot make a task of {function!r}: it is not a function; use def, async def or lambda")
-    owner = function.__qualname__.rpartition(".")[0]
-    if (owner and not owner.endswith("<locals>")) or hasattr(function, "__self__"):
+    owner = function.__qualname__.rpartition(".")[0].rpartition(".")[2]  # a class, or one like "<locals>"
+    if owner.isidentifier() or hasattr(function, "__self__"):
         raise TypeError(
             f'cannot make a task of "{function.__qualname__}": it is a method, and its object cannot be sent; '
             "use a function outside the class, and pass the data as arguments"

@@ -109,6 +109,11 @@ def test_only_plain_functions_are_tasks(app: leveret.App, function: Any) -> None
     assert app.tasks == {}
 
 
+def test_a_lambda_in_a_comprehension_is_a_plain_function(app: leveret.App) -> None:
+    (task,) = (app.task(name=name)(lambda: 1) for name in ["one"])
+    assert task() == 1
+
+
 def test_a_task_is_not_made_a_task_again(app: leveret.App) -> None:
     @app.task
     def add() -> None:
