@@ -143,6 +143,8 @@ class Handler:
         """
         self._told = told
         self._warned: set[Mistake] = set()
+        self._reads_ahead = False
+        """Whether journals are read before the handler begins, because a timeout has once ended that reading."""
         self.spec = spec = spec_of(task)
         self.name = task.name
         self.queue = task.queue
@@ -173,7 +175,7 @@ class Handler:
         if is_batch:
             function = checking(function, self.name)
         elif self.spawn is not None:
-            function = _finishing_steps(function, self._warn_of_mistakes, has_versions=self.spec.policy.version > 1)
+            function = self._with_steps(function)
         if soft_limit_ms is not None:
             from leveret._handlers.interrupts import limited
 
@@ -186,6 +188,34 @@ class Handler:
         # Only a test engine is told of failures. There the care would end the transaction of the test.
         function = cared_for(function) if self._told is None else function
         return for_call(function, is_async=self.spawn is not None) if is_batch else function
+
+    def _with_steps(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        """Return a coroutine function that ends only after the steps that have begun are finished."""
+        has_versions = self.spec.policy.version > 1
+
+        async def call(*args: Any, **kwargs: Any) -> Any:
+            raised = None
+            try:
+                if has_versions:  # so that `job.version` does not block the event loop
+                    with suppress(Unsupported):
+                        await import_module("asyncio").to_thread(lambda: current.get().version)
+                if self._reads_ahead:
+                    with suppress(Unsupported):
+                        await current.get()._steps.read_ahead()  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - not for users
+                return await function(*args, **kwargs)
+            except BaseException as error:
+                raised = error
+                error.__traceback__ = error.__traceback__ and error.__traceback__.tb_next  # without this frame
+                raise
+            finally:
+                job: Any = current.get(None)
+                if job is not None and (steps := job._probe.steps()) is not None:  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - not for users
+                    self._reads_ahead |= steps.journal.was_read_late
+                    await steps.loop.finish(raised)
+                    self._warn_of_mistakes(steps)
+                del raised  # its traceback would keep this frame in a circle
+
+        return call
 
     def with_soft_limit(self, soft_limit_ms: int) -> Callable[..., Any]:
         """Return what to call for a job that has a soft limit of its own."""
@@ -289,32 +319,6 @@ class Handler:
         limited = bool(asked.limited) or not asked.charged
         again = NextAttempt(asked.charged, limited, arguments=arguments, holds_rates=bool(asked.hold_limit))
         return Verdict(RETRY_AFTER, cut(because(asked), LONGEST_TEXT), delay, None if again == NextAttempt() else again)
-
-
-def _finishing_steps(
-    function: Callable[..., Any], then: Callable[[Steps], None], *, has_versions: bool
-) -> Callable[..., Any]:
-    """Return a coroutine function that ends only after the steps that have begun are finished."""
-
-    async def call(*args: Any, **kwargs: Any) -> Any:
-        raised = None
-        try:
-            if has_versions:  # so that `job.version` does not block the event loop
-                with suppress(Unsupported):
-                    await import_module("asyncio").to_thread(lambda: current.get().version)
-            return await function(*args, **kwargs)
-        except BaseException as error:
-            raised = error
-            error.__traceback__ = error.__traceback__ and error.__traceback__.tb_next  # without this frame
-            raise
-        finally:
-            job: Any = current.get(None)
-            if job is not None and (steps := job._probe.steps()) is not None:  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - not for users
-                await steps.loop.finish(raised)
-                then(steps)
-            del raised  # its traceback would keep this frame in a circle
-
-    return call
 
 
 class _Arguments(msgspec.Struct):

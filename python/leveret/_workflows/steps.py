@@ -58,6 +58,11 @@ class Steps:
         """Such errors that the functions of steps have raised, perhaps because of another broker."""
         self._going: set[Call] = set()
 
+    async def read_ahead(self) -> None:
+        """Do what `Journal.read_ahead` does, in a thread."""
+        with self.recording_outage():
+            await self.loop.to_store_thread(self.journal.read_ahead)
+
     # Calls of the handler
 
     def blocking(self, method: str, operation: Callable[..., T], name: Any, *args: Any) -> T:

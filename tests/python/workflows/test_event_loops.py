@@ -6,6 +6,7 @@ import asyncio
 import gc
 import sys
 import threading
+import time
 import weakref
 from contextlib import nullcontext, suppress
 
@@ -16,6 +17,7 @@ from leveret import current_job
 from leveret._handlers.coroutines import running_coroutines
 from leveret._workflows.asyncio_support import internals
 from leveret._workflows.asyncio_support.timeouts import Timeouts
+from leveret._workflows.journal.entries import Entries
 from leveret.testing import Engine
 from support.event_loops import FACTORIES, LOOPS, MAKERS, app_with
 from support.processes import until
@@ -225,14 +227,14 @@ async def note(done, what):
     done.append(what)
 
 
-def only_in(slow_runs, limited):
+def only_in(slow_runs, limited, seconds=LIMIT):
     """Return a timeout that only these runs can reach, however slow the machine is."""
     runs = []
 
     async def limit(work):
         runs.append(1)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setitem(globals(), "LIMIT", LIMIT if len(runs) in slow_runs else 600)
+            patch.setitem(globals(), "LIMIT", seconds if len(runs) in slow_runs else 600)
             await limited(work)
 
     return limit
@@ -283,6 +285,39 @@ def test_a_run_whose_timeout_hides_a_kept_step_is_retried(app, limited, parts):
     assert (outcome(app, two_banks(only_in({2}, limited), paid, {2}, parts)), paid) == (None, ["first"])
 
 
+@pytest.mark.parametrize("limited", TIMEOUTS)
+@pytest.mark.parametrize("parts", ["lag pay", "quote lag pay", "pay lag"])
+@pytest.mark.parametrize("loop", LOOPS)
+def test_a_deadline_that_has_passed_leads_a_later_run_to_no_other_step(loop, limited, parts, monkeypatch):
+    app, paid = app_with(loop, next(iter(FACTORIES)), monkeypatch), []
+    assert (outcome(app, two_banks(only_in({2, 3}, limited, -1), paid, {2, 3}, parts)), paid) == (None, ["first"])
+
+
+def after(rounds, action):
+    """Call a function after so many rounds of the event loop."""
+    asyncio.get_running_loop().call_soon(*((after, rounds - 1, action) if rounds else (action,)))
+
+
+@pytest.mark.parametrize("limited", TIMEOUTS)
+@pytest.mark.parametrize("slow_runs", [(), {2}])
+@pytest.mark.parametrize("rounds", range(8))
+def test_a_later_run_takes_no_other_way_in_whichever_round_its_timer_fires(app, limited, slow_runs, rounds):
+    paid = []
+
+    async def limit(work):
+        async def soon():
+            after(2, (lag := asyncio.Event()).set)
+            await lag.wait()
+            await work()
+
+        await current_job().step_async("order", int)
+        if LIMIT < 1:
+            after(rounds, lambda: time.sleep(0.005))  # so the timer fires in the next round
+        await limited(soon)
+
+    assert (outcome(app, two_banks(only_in({2}, limit, 0.005), paid, slow_runs, "pay lag")), paid) == (None, ["first"])
+
+
 @pytest.mark.parametrize("form", ["wait_for", "timeout", "child"])
 def test_a_job_whose_deadline_hides_a_kept_step_in_each_run_is_dead(any_app, form):
     paid = []
@@ -308,6 +343,95 @@ def test_a_job_whose_deadline_hides_a_kept_step_in_each_run_is_dead(any_app, for
         end = outcome(any_app, flow)
     assert paid == ["first"]
     assert 'cannot go on to "b": an earlier run of the job has come to "a"' in end.message
+
+
+def paying_until(limited, limits, paid, seconds, monkeypatch):
+    """Return a handler whose runs have these timeouts. The store is too slow for those under a minute."""
+    has_ended, read, limits = threading.Event(), Entries.__init__, iter(limits)
+
+    def read_late(*args):
+        assert LIMIT >= 60 or has_ended.wait(60)
+        read(*args)
+
+    async def first_bank():
+        await asyncio.sleep(seconds)
+        paid.append("first")
+
+    async def flow():
+        if (limit := next(limits, None)) is None:
+            return "it goes on forever"
+        job = current_job()
+        has_ended.clear()
+        monkeypatch.setitem(globals(), "LIMIT", limit)
+        try:
+            await limited(lambda: job.step_async("a", first_bank))
+            has_ended.set()
+        except TimeoutError:
+            has_ended.set()
+            await job.step_async("b", note, paid, "second")
+        await job.sleep_async("pause", 1)
+        await job.sleep_async("another", 1)
+        return None
+
+    monkeypatch.setattr(Entries, "__init__", read_late)
+    return flow
+
+
+@pytest.mark.parametrize("limited", TIMEOUTS)
+@pytest.mark.parametrize("later", [-1, 0.002])
+def test_a_stored_timeout_may_end_again_before_the_store_has_answered(app, limited, later, monkeypatch):
+    paid = []
+    flow = paying_until(limited, [0.002, later, later], paid, 600, monkeypatch)
+    assert (outcome(app, flow, max_retries=0), paid) == (None, ["second"])
+
+
+@pytest.mark.parametrize("limited", [timeout, fail_after, move_on_after, like_async_timeout])
+def test_a_stored_step_is_found_after_the_deadline_around_it(app, limited, monkeypatch):
+    paid = []
+    flow = paying_until(limited, [600, -1, -1, -1], paid, 0, monkeypatch)
+    assert (outcome(app, flow, max_retries=0), paid) == (None, ["first"])
+
+
+@pytest.mark.parametrize("limited", TIMEOUTS)
+def test_a_job_takes_no_other_way_after_its_deadline_and_ends(app, limited, monkeypatch):
+    paid = []
+    end = outcome(app, paying_until(limited, [600] + [-1] * 30, paid, 0, monkeypatch))
+    assert paid == ["first"]
+    assert end is None or 'cannot go on to "b"' in end.message
+
+
+def test_a_job_is_dead_if_the_deadline_in_its_own_loop_leaves_no_time_for_the_store(app, monkeypatch):
+    paid = []
+    flow = paying_until(fail_after, [600] + [-1] * 30, paid, 0, monkeypatch)
+    end = outcome(app, lambda: asyncio.run(flow()))
+    assert ('an earlier run of the job has come to "a"' in end.message, paid) == (True, ["first"])
+
+
+@pytest.mark.parametrize("limited", [timeout, fail_after])
+def test_a_store_that_is_too_slow_for_a_timeout_costs_no_attempt(app, limited, monkeypatch):
+    paid = []
+    flow = paying_until(limited, [600, 1, 600, 600], paid, 0, monkeypatch)
+    assert (outcome(app, flow, max_retries=0), paid) == (None, ["first"])
+
+
+@pytest.mark.parametrize("rounds", range(40))
+def test_a_step_does_not_begin_between_the_timer_of_anyio_and_its_cancellation(app, rounds):
+    paid = []
+
+    async def flow():
+        job, lag = current_job(), asyncio.Event()
+        await job.step_async("order", int)
+        with anyio.move_on_after(0.01) as scope:
+            after(rounds, lambda: time.sleep(0.01))  # so the timer fires in the next round of the loop
+            if paid:
+                after(1, lag.set)
+            await lag.wait()
+            await job.step_async("a", note, paid, "first")
+        if scope.cancelled_caught:
+            await job.step_async("b", note, paid, "second")
+        await job.sleep_async("pause", 1)
+
+    assert (outcome(app, flow), paid) == (None, ["second"])
 
 
 @pytest.mark.parametrize("slow_runs", [{1}, {2}, {2, 3}, {1, 2, 3}])

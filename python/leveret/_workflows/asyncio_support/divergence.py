@@ -113,6 +113,7 @@ class Divergence:
 
     def go_on(self, call: Call) -> None:
         """Store the timeouts from which a call goes on. Raise if one has hidden a stored step. Blocks."""
+        self._failures.check_timeouts(call)
         is_new, known = self._is_new(call), self.ahead.get(call.name, [])
         unused, new = known.copy(), list[str]()
         if is_new and self._had_no_timer(call):
@@ -137,23 +138,14 @@ class Divergence:
         for name, scopes in self._enclosed.items():
             for site, first in () if name in self._run.names else scopes:
                 if scope is None or (scope.first in {"", first} and may_be_same(site, scope.site)):
-                    raise self._stop(call, name)
-        if scope is not None and scope.first:  # an earlier run may have left it in time, and gone on
+                    raise self._failures.diverge(call, name)
+        # An earlier run may have left it in time, and gone on. A call just after the timer is not its `first`.
+        sites = (site for scopes in self._enclosed.values() for site, _ in scopes)
+        if scope is not None and (scope.first or scope.site in sites):
             times = self._journal.entries.times
             newest = max(times.values(), default=0)
             if name := next((each for each, at in times.items() if at == newest and each not in self._run.names), ""):
-                raise self._stop(call, name)
-
-    def _stop(self, call: Call, stored: str) -> RuntimeError:
-        """Return the error that this call and all later ones raise. A retry may be faster."""
-        error = RuntimeError(
-            f'cannot go on to "{call.name}": an earlier run of the job has come to "{stored}", and this run would take '
-            "another way, because a timeout has ended in only one of them; put all that takes time inside the timeout "
-            "into steps, or move the timeout into the step's function"
-        )
-        call.is_dropped = True
-        self._failures.record_outage(AFTER_TIMEOUTS, error)
-        return error
+                raise self._failures.diverge(call, name)
 
     def take_back(self, error: BaseException) -> None:
         """Forget the timeout with which the run has ended, as `Failures.judge` does. Blocks."""
@@ -180,10 +172,11 @@ class Divergence:
 
     async def repeat(self, call: Call, order: ReplayOrder) -> None:
         """Let the scopes around a new call time out, if an earlier run has not come to any call in them."""
-        if not self.ahead or not (call.branch or scopes_around()):
+        if self.ahead.keys() <= self._run.names:
             return
         call.is_dropped = True  # if it is cancelled here
         await order.take(LAST)
+        await asyncio.sleep(0)  # anyio puts off the cancellation of a task whose future has just got its result
         for scope in filter(self._owed, reversed(scopes_around())):
             self._repeats[scope.branch, scope.site] += not scope.is_repeated
             scope.is_repeated = True
@@ -203,6 +196,6 @@ class Divergence:
         for scope in scopes_around():
             is_new = self._is_new(call)
             if is_new and not scope.is_repeated and (then := self._owed(scope)):
-                raise self._stop(call, then)
+                raise self._failures.diverge(call, then)
             scope.first = scope.first or call.name
             scope.may_end |= is_new or bool(call.earlier and call.earlier.cancelled_after)

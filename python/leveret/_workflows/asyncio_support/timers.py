@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
 import time
 import traceback
 import weakref
@@ -173,9 +174,21 @@ def _register(loop: Any, timer: Timer, delay: float, set_timer: Callable[[], Any
     return handle
 
 
+def _begins_too_late(scope: Any, loop: Any) -> bool:
+    """Return whether the caller is entering a cancel scope of anyio after its deadline, and has no timer for it."""
+    if (timer := last_timer.get(None)) and timer.is_set and timer.when <= time.monotonic():
+        return False
+    frames = (frame for frame, _ in traceback.walk_stack(inspect.currentframe()))
+    is_over = getattr(scope, "deadline", math.inf) <= loop.time()
+    return is_over and any(each.f_code.co_qualname == "CancelScope.__enter__" for each in frames)
+
+
 def _call_soon(loop: Any, set_soon: Any, callback: Any, *args: Any, context: Any = None) -> Any:
-    """Stand for `call_soon`, which a timeout of asyncio uses if its deadline has passed already."""
-    if context is not None or not isinstance(getattr(callback, "__self__", None), asyncio.Timeout):
+    """Stand for `call_soon`, which a timeout of asyncio or anyio uses if its deadline has passed already."""
+    owner = getattr(callback, "__self__", None) if context is None else None
+    if type(owner).__name__ == "CancelScope" and _begins_too_late(owner, loop):
+        return _register(loop, Timer(), 0, partial(set_soon, callback, *args))
+    if not isinstance(owner, asyncio.Timeout):
         return set_soon(callback, *args, context=context)
     timer = _counted(callback, args)
     return _register(loop, timer, 0, partial(set_soon, *((callback, *args) if timer.owner is None else (timer.fire,))))

@@ -37,6 +37,9 @@ class Journal:
         """`entries`, if they have been read."""
         self.copies: dict[str, bytes] = {}
         """The newest `result` entry, until it is stored."""
+        self.is_read_ahead = False
+        self.was_read_late = False
+        """Whether a timeout of the handler has ended a call before that had its entry."""
         self._run = run
         self._reading = new_lock()
         self._counting = new_lock()
@@ -54,6 +57,11 @@ class Journal:
                 except Unsupported as error:
                     raise final(error) from None
         return self.loaded
+
+    def read_ahead(self) -> None:
+        """Read all entries before the handler begins, so that its timeouts need no time for that."""
+        self.entries.read_all(self._run.client)
+        self.is_read_ahead = True
 
     def knows(self, key: str) -> bool:
         """Return whether `read` returns without asking the store."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import sys
+import time
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
@@ -72,6 +73,7 @@ class Call:
         self.is_undo = method == "undo"
         self.handled = sys.exception()
         self.began = tick()
+        self.began_at = time.monotonic()
 
     @property
     def stored_error(self) -> StoredError | None:

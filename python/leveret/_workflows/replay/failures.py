@@ -9,6 +9,7 @@ so the next run tries again.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import time
 from collections import Counter
 from enum import IntEnum
@@ -18,7 +19,7 @@ import msgspec
 
 from leveret._base.blocking import new_lock
 from leveret._base.errors import BrokerUnavailable, JobFailed, SoftTimeLimit, TimedOut
-from leveret._jobs.steps_format import FAILED
+from leveret._jobs.steps_format import AFTER_TIMEOUTS, FAILED
 from leveret._workflows.journal.entries import lazy_property
 from leveret._workflows.journal.step_errors import StoredError, lost_class, read_entry, with_error
 from leveret._workflows.replay.calls import is_older_sibling, is_within, tick
@@ -31,6 +32,9 @@ if TYPE_CHECKING:
     from leveret._workflows.replay.catching import Catch
 
 __all__ = ["Failures"]
+
+_NO_TIME = 0.05
+"""Seconds. If a timeout gives a call less, it is not the store that is too slow."""
 
 
 class _Hold(IntEnum):
@@ -53,10 +57,11 @@ class _Failure:
         self.call = call
         self.error = error
         self.tick = tick()
+        self.had_no_time = time.monotonic() - call.began_at < _NO_TIME
         self._tasks = [task for each in call.branch if (task := each.task and each.task())]
         self.is_cancelled = isinstance(error, asyncio.CancelledError)
         self.timer = next((each for each in call.timers if each.has_fired and self.is_cancelled), None)
-        self.facts = call.earlier or StoredError(
+        self.facts = StoredError(
             at=time.time_ns() // 1000,
             cancelled_after=lasted if self.is_cancelled else 0,
             timeout=0 if self.timer is None else call.timers.index(self.timer) + 1,
@@ -65,9 +70,21 @@ class _Failure:
         )
         self.hold = _Hold.NOTHING
         """In this run."""
-        self.stored = _Hold.NOTHING if call.earlier is None else _Hold.MORE if self.facts.is_final else _Hold.STEPS
-        self.may_be_stored = call.earlier is not None
-        self.lost_class = "" if call.earlier is None or self.is_cancelled else lost_class(error, call.earlier)
+        self.stored, self.may_be_stored, self.lost_class = _Hold.NOTHING, False, ""
+        if call.earlier is not None:
+            self.repeat(call.earlier)
+
+    def repeat(self, earlier: StoredError) -> None:
+        """Record that an earlier run has stored this failure."""
+        self.facts = self.call.earlier = earlier
+        self.stored, self.may_be_stored = _Hold.MORE if earlier.is_final else _Hold.STEPS, True
+        self.lost_class = "" if self.is_cancelled else lost_class(self.error, earlier)
+
+    @property
+    def came_too_late(self) -> bool:
+        """Whether it is a timer that has cancelled nothing. Python 3.11's `wait_for` returns a result that is ready."""
+        scope = self.timer and self.timer.owner and self.timer.scope
+        return bool(scope and not scope.ended)
 
     def is_raised_as(self, error: BaseException) -> bool:
         """Return whether an exception is this very failure. A timeout gives a cancellation another type."""
@@ -107,7 +124,7 @@ class _Cut(_Failure):
 
 
 class Failures:
-    """The failures of one run. Thread-safe. Only `store_due`, `store` and `judge` block."""
+    """The failures of one run. Thread-safe. Only `check_timeouts`, `store_due`, `store` and `judge` block."""
 
     def __init__(self, run: Run, journal: Journal, catch: Catch) -> None:
         self.undone_at = 0
@@ -201,17 +218,16 @@ class Failures:
     def store_due(self, call: Call, due: list[_Failure]) -> None:
         """Store the failures on which a call depends."""
         hold = _hold_of(call)
+        self.check_timeouts(call)
         with self._writing:
             for name in self._tried_again.copy():
                 self.store(name, StoredError())
                 self._tried_again.discard(name)
-            cuts = [each for each in due if isinstance(each, _Cut)]
             for failure in due:
-                if failure.timer is not None or any(each.has_ended(failure) for each in cuts):
-                    self._check_timeout(failure)
                 self._check_class(failure, call)
             for failure in due:
-                if failure.call.method == "timeout" and not failure.stored and self._journal.read(call.key) is not None:
+                is_new_timeout = failure.call.method == "timeout" and not failure.stored
+                if is_new_timeout and (failure.came_too_late or self._journal.read(call.key) is not None):
                     continue  # only a new call shows whether the run may go on from it: see `Divergence`
                 with self._lock:
                     if self._by_name.get(failure.call.name) is not failure or failure.hold >= hold:
@@ -225,13 +241,40 @@ class Failures:
                     if hold is _Hold.STEPS and self._by_name.get(failure.call.name) is failure:
                         self._held[hold].add(failure)
 
-    def _check_timeout(self, failure: _Failure) -> None:
-        """Raise an outage if a timeout has ended a call that was only waiting for what the store has of it."""
-        call = failure.call
+    def check_timeouts(self, then: Call) -> None:
+        """Raise if a timeout has ended a call before it had its entry, unless that entry is a cancellation too."""
+        with self._writing:
+            with self._lock:
+                found = list(self._held[_Hold.NOTHING])
+            cuts = [each for each in found if isinstance(each, _Cut)]
+            for failure in found:
+                if failure.timer is not None or any(each.has_ended(failure) for each in cuts):
+                    self._check_timeout(failure, then)
+
+    def _check_timeout(self, failure: _Failure, then: Call) -> None:
+        call, journal = failure.call, self._journal
         if failure.stored or call.has_waited:
             return
-        if call.name in self._earlier or self._journal.read(call.key) is not None:
+        if (earlier := self.earlier(call.name)) is not None and earlier.cancelled_after:
+            failure.repeat(earlier)
+            self._meet(call)
+        elif earlier is not None or journal.read(call.key) is not None:
+            journal.was_read_late = True
+            may_read_ahead = inspect.iscoroutinefunction(self._run.spec.function) and not journal.is_read_ahead
+            if failure.had_no_time and not may_read_ahead:  # as an outage, it would be retried forever
+                raise self.diverge(then, call.name)
             raise BrokerUnavailable(f'cannot read what is kept of "{call.name}": a timeout of the handler came first')
+
+    def diverge(self, call: Call, stored: str) -> RuntimeError:
+        """Return the error that this call and all later ones raise. A retry may be faster."""
+        error = RuntimeError(
+            f'cannot go on to "{call.name}": an earlier run of the job has come to "{stored}", and this run would take '
+            "another way, because a timeout has ended in only one of them; put all that takes time inside the timeout "
+            "into steps, or move the timeout into the step's function"
+        )
+        call.is_dropped = True
+        self.record_outage(AFTER_TIMEOUTS, error)
+        return error
 
     def _check_class(self, failure: _Failure, call: Call) -> None:
         """Raise if a base of the stored class has led the handler to a call that the class itself did not."""
@@ -289,6 +332,9 @@ class Failures:
         with self._lock:
             self._by_name[call.name] = failure
             self._held[_Hold.NOTHING].add(failure)
+        self._meet(call)
+
+    def _meet(self, call: Call) -> None:
         if call.earlier is not None:
             self.unmet.discard(call.name)
             self.undone_at = tick() if call.earlier.is_undone else self.undone_at
