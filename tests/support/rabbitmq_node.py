@@ -210,6 +210,15 @@ class RabbitNode:
         """
         self.ctl("eval", "[dets:sync(Table) || Table <- dets:all()].")
 
+    def delete_queues(self, above: int) -> None:
+        """Deletes the quorum queues if there are more than so many, except Leveret's own in the virtual host ``/``."""
+        if len(list(Path(str(self._home)).glob("data/*/quorum/*/*"))) > above:
+            self._eval(
+                '[catch rabbit_amqqueue:delete(Q, false, false, <<"tests">>)'
+                " || Q <- rabbit_amqqueue:list_by_type(quorum), {resource, Host, _, Name} <- [amqqueue:get_name(Q)],"
+                ' Host /= <<"/">> orelse string:prefix(Name, "leveret.") == nomatch], ok'
+            )
+
     def stop_node(self) -> None:
         """Stops the node cleanly and keeps its data for the next ``start``."""
         self._end(signal.SIGTERM)

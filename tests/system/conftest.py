@@ -17,15 +17,23 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-_shared_urls: list[str] = []
+_shared_nodes: list[RabbitNode] = []
 
 
 @pytest.fixture(scope="session")
 def node() -> Iterator[RabbitNode]:
     """A RabbitMQ node for the whole run; each test has a queue of its own."""
     with RabbitNode() as running:
-        _shared_urls.append(running.url)
+        _shared_nodes.append(running)
         yield running
+        _shared_nodes.clear()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _delete_earlier_queues() -> None:
+    """Tests leave thousands of queues, and 1,000 idle ones take 7 % of a core."""
+    for running in _shared_nodes:
+        running.delete_queues(above=200)
 
 
 @pytest.fixture(autouse=True)
@@ -34,8 +42,8 @@ def _forget_declared_queues(request: pytest.FixtureRequest) -> Iterator[None]:
     before = Worker.started
     yield
     had_workers = Worker.started > before or request.path.parent.name == "schedules"  # those start their own
-    for url in _shared_urls if had_workers and "node" in request.fixturenames else ():
-        client = _core.Client(url, PATIENCE, 65536)
+    for running in _shared_nodes if had_workers and "node" in request.fixturenames else ():
+        client = _core.Client(running.url, PATIENCE, 65536)
         if notes := [(name, None) for name, value, _ in client.facts(0)[2] if value and name.startswith("declared/")]:
             client.set_facts(notes)
         client.close(PATIENCE)
