@@ -253,3 +253,21 @@ def test_rabbitmq_needs_a_sql_store_of_its_own(node, url_on):
                 book.send("a", 0)
             with pytest.raises(leveret.SendManyError, match=f"strict order.*{remedy}"):
                 book.send_many([("a", 0)])
+
+
+@pytest.mark.nightly("parks 100,000 jobs")
+@pytest.mark.parametrize("url", ["sqlite", "postgresql"], indirect=True)
+def test_a_very_long_key_is_counted_in_part_and_holds_up_no_other(url):
+    app, book, booked = ledger(url)
+    with app:
+        app.task(name="hold", ordered="strict", key="account")(hold_for_a_day).send("ann")
+        jobs = book.send_many(("ann", number) for number in range(100_010))
+        book.send("bob", 1)
+        app.worker().run_until_idle(PATIENCE)
+        assert booked == {"bob": [1]}
+        for number, said in (99_000, "behind 99,001 jobs"), (100_009, "behind more than 100,001 jobs"):
+            assert said in command("jobs", "why", jobs[number].id, "--url", url).stdout
+
+
+def hold_for_a_day(account):
+    leveret.current_job().sleep(account, 86_400)
