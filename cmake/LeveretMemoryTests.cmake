@@ -1,4 +1,4 @@
-# The stage `memory`: a part of the C++ tests under AddressSanitizer. Only the core is compiled again, without optimization:
+# The part of the C++ tests that CI runs under AddressSanitizer. Only the core is compiled again, without optimization:
 # the tests are the objects of the release build. The preset `asan` has all tests, and takes several times as long.
 
 file(GLOB_RECURSE LEVERET_CHECKED_SOURCES CONFIGURE_DEPENDS src/*.cpp)
