@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
 MARK = "<!-- bulk by benchmarks/suite.py -->"
 SHOWN = {
-    "as many at once as it can, SQLite": "`send_many` sends, and a Python worker runs",
+    "5,000,000 jobs in messages of 64 KiB stored, SQLite": "`send_many` stores, while no worker runs",
     "5,000,000 jobs in messages of 64 KiB drained, SQLite": "a C++ worker runs from a backlog",
 }
 """The comparisons, and what the table calls Leveret's row of each."""
