@@ -4,8 +4,6 @@
 #include <chrono>
 #include <ctime>
 
-#include "gil.hpp"
-
 namespace leveret::bindings {
 namespace {
 
@@ -27,7 +25,7 @@ void call_each(nb::handle function, const nb::iterator& items, nb::handle contex
   while (const nb::object item = nb::steal(PyIter_Next(items.ptr()))) {
     const nb::object own = copy_context(context);
     std::array<PyObject*, 3> slots{own.ptr(), function.ptr(), item.ptr()};
-    const nb::object result = nb::steal(outlive_python([&] { return call_in_context(slots.data(), 1, nullptr); }));
+    const nb::object result = nb::steal(call_in_context(slots.data(), 1, nullptr));
     if (!result.is_valid() || coarse_now() >= until) break;
   }
   if (PyErr_Occurred() != nullptr) throw nb::python_error();

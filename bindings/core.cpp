@@ -1,19 +1,5 @@
 /// The extension module `leveret._core`. Each subject has its own file.
-#include "base/system.hpp"
 #include "bindings.hpp"
-
-// `exit` destroys nothing of this module, nanobind included: neither static objects nor those of the main thread. uWSGI
-// ends Python from a handler of `exit`, which would run after their destructors. The linker leads the compiler's calls
-// here.
-// NOLINTBEGIN(*-reserved-identifier,cert-dcl*,readability-identifier-naming): the linker's names
-extern "C" {
-int __real___cxa_thread_atexit(void (*destroy)(void*), void* object, void* library);
-[[gnu::used]] int __wrap___cxa_atexit(void (* /*destroy*/)(void*), void* /*object*/, void* /*library*/) { return 0; }
-[[gnu::used]] int __wrap___cxa_thread_atexit(void (*destroy)(void*), void* object, void* library) {
-  return leveret::core::os::is_main_thread() ? 0 : __real___cxa_thread_atexit(destroy, object, library);
-}
-}
-// NOLINTEND(*-reserved-identifier,cert-dcl*,readability-identifier-naming)
 
 namespace leveret::bindings {
 namespace {

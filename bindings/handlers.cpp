@@ -59,18 +59,16 @@ const python_parts& python() {
 class python_context final : public core::handler_context {
  public:
   void enter() override {
-    outlive_python([] {
-      if (state_ == nullptr) {
-        static_cast<void>(PyGILState_Ensure());
-      } else {
-        PyEval_RestoreThread(state_);
-      }
-    });
+    if (state_ == nullptr) {
+      static_cast<void>(PyGILState_Ensure());
+    } else {
+      PyEval_RestoreThread(state_);
+    }
   }
   void leave() override { state_ = PyEval_SaveThread(); }
   void end_thread() override {
     if (state_ == nullptr) return;
-    outlive_python([] { PyEval_RestoreThread(state_); });
+    PyEval_RestoreThread(state_);
     state_ = nullptr;
     PyGILState_Release(PyGILState_UNLOCKED);
   }
@@ -430,8 +428,7 @@ leveret_outcome run(const python_handler& handler, leveret_call* frame) {
   nb::object limited;  // with the job's own limit
   if (frame->job->says_more && frame->job->soft_limit_ms) limited = handler.limit(*frame->job->soft_limit_ms);
   const nb::handle function = limited.is_valid() ? limited : handler.function;
-  nb::object result = nb::steal(
-      outlive_python([&] { return arguments.call(scope.context(), function, bound.positional(), bound.names()); }));
+  nb::object result = nb::steal(arguments.call(scope.context(), function, bound.positional(), bound.names()));
   if (g_forked) {
     // The handler has forked, and the child has returned here. It must not continue as a second worker. Does not
     // return.
@@ -452,7 +449,7 @@ leveret_outcome run(const python_handler& handler, leveret_call* frame) {
 leveret_outcome call_handler(void* self, leveret_call* frame) {
   const auto& handler = *static_cast<const python_handler*>(self);
   try {
-    return outlive_python([&] { return run(handler, frame); });
+    return run(handler, frame);
   } catch (const std::exception& wrong) {
     // An error of the interpreter (out of memory) and not of the handler.
     return fail(frame, LEVERET_FAILED, std::string("cannot run the handler: ") + wrong.what());
@@ -460,9 +457,7 @@ leveret_outcome call_handler(void* self, leveret_call* frame) {
 }
 
 void destroy_handler(void* state) {
-  if (Py_IsInitialized() == 0) return;  // the process is ending, and there is nothing left to release
-  const nb::gil_scoped_acquire held;
-  delete static_cast<python_handler*>(state);
+  with_gil([state] { delete static_cast<python_handler*>(state); });
 }
 
 // ---- called by leveret._handlers.handler ----

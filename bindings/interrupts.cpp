@@ -23,8 +23,7 @@ namespace {
 /// Calls a function of leveret._handlers.interrupts on a new thread, with the argument unless that is empty.
 void call_on_new_thread(const char* function, std::string_view argument) {
   std::thread([function, given = std::string(argument)] {
-    outlive_python([&] {
-      const nb::gil_scoped_acquire held;
+    with_gil([&] {
       try {
         const nb::object call = nb::module_::import_("leveret._handlers.interrupts").attr(function);
         given.empty() ? call() : call(given);
@@ -130,7 +129,6 @@ struct stack_search {
   std::atomic<bool> nudged{false};
 
   void run(const std::string& job) {
-    const nb::gil_scoped_acquire held;
     begun = true;
     try {
       // Reading source files would give up the lock many times.
@@ -177,7 +175,7 @@ std::optional<std::string> stack_of_job(std::string_view job_id) {
   const auto search = std::make_shared<stack_search>();
   std::future<std::optional<std::string>> found = search->found.get_future();
   try {
-    std::thread([search, job = std::string(job_id)] { outlive_python([&] { search->run(job); }); }).detach();
+    std::thread([search, job = std::string(job_id)] { with_gil([&] { search->run(job); }); }).detach();
   } catch (const std::system_error&) {  // no more threads
     return std::nullopt;
   }

@@ -33,8 +33,7 @@ nb::str text_of(std::string_view text) {
 /// An error of the watching code must not change the outcome of a job.
 template <class Function>
 void watch(Function&& function) {
-  outlive_python([&] {
-    const nb::gil_scoped_acquire held;
+  with_gil([&] {
     try {
       function();
     } catch (...) {
@@ -93,12 +92,9 @@ void destroy_own(void* self) {
 }
 
 void destroy_state(void* state) {
-  std::unique_ptr<watched_task> task(static_cast<watched_task*>(state));
+  auto* const task = static_cast<watched_task*>(state);
   if (task->inner.destroy_state != nullptr) task->inner.destroy_state(task->inner.state);
-  outlive_python([&] {
-    const nb::gil_scoped_acquire held;
-    task.reset();
-  });
+  with_gil([task] { delete task; });
 }
 
 }  // namespace

@@ -32,8 +32,8 @@ if(LEVERET_BINDINGS)
   # RPATH, not RUNPATH, which would turn off the interpreter's own RPATH. Then the system's OpenSSL, SQLite, libpq and
   # libstdc++ would take the place of those that conda's Python and its modules need.
   target_link_options(_core PRIVATE LINKER:--disable-new-dtags)
-  # bindings/core.cpp says why.
-  target_link_options(_core PRIVATE LINKER:--wrap=__cxa_atexit,--wrap=__cxa_thread_atexit)
+  # bindings/shutdown.cpp says why.
+  target_link_options(_core PRIVATE LINKER:--wrap=__cxa_atexit,--wrap=__cxa_thread_atexit,--wrap=__gxx_personality_v0)
   install(TARGETS _core LIBRARY DESTINATION .)
 endif()
 

@@ -15,10 +15,6 @@
 #include <string>
 #include <vector>
 
-#ifdef __GLIBCXX__
-#include <cxxabi.h>
-#endif
-
 namespace leveret::core::os {
 
 /// Repeats a system call while signals interrupt it.
@@ -78,13 +74,6 @@ std::size_t enlarge_stacks() noexcept;
 /// Names the calling thread for debuggers and `top`.
 void name_thread(const std::string& name) noexcept;
 [[nodiscard]] bool is_main_thread() noexcept;
-
-/// What unwinds the stack in `pthread_exit`. musl ends a thread without that.
-#ifdef __GLIBCXX__
-using thread_exit = abi::__forced_unwind;
-#else
-struct thread_exit {};
-#endif
 
 // ---- processes ----
 
