@@ -144,7 +144,7 @@ class Handler:
         self._told = told
         self._warned: set[Mistake] = set()
         self._reads_ahead = False
-        """Whether journals are read before the handler begins, because a timeout has once ended that reading."""
+        """Whether journals are read before middleware and handler begin, because a timeout has ended that reading."""
         self.spec = spec = spec_of(task)
         self.name = task.name
         self.queue = task.queue
@@ -180,7 +180,8 @@ class Handler:
             from leveret._handlers.interrupts import limited
 
             function = limited(function, soft_limit_ms / 1000)
-        function = surrounded(function, [*watchers(self.spec.policy), *self.spec.all_middleware()], self._loop)
+        middleware = [*watchers(self.spec.policy), *self.spec.all_middleware()]
+        function = surrounded(function, middleware, self._loop, self._read_ahead)
         if self.spec.policy.catches_cancel:
             from leveret._handlers.catching import catching
 
@@ -200,8 +201,7 @@ class Handler:
                     with suppress(Unsupported):
                         await import_module("asyncio").to_thread(lambda: current.get().version)
                 if self._reads_ahead:
-                    with suppress(Unsupported):
-                        await current.get()._steps.read_ahead()  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - not for users
+                    await self._read_ahead()
                 return await function(*args, **kwargs)
             except BaseException as error:
                 raised = error
@@ -210,12 +210,16 @@ class Handler:
             finally:
                 job: Any = current.get(None)
                 if job is not None and (steps := job._probe.steps()) is not None:  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - not for users
-                    self._reads_ahead |= steps.journal.was_read_late
                     await steps.loop.finish(raised)
                     self._warn_of_mistakes(steps)
                 del raised  # its traceback would keep this frame in a circle
 
         return call
+
+    async def _read_ahead(self) -> None:
+        if self._reads_ahead:
+            with suppress(Unsupported):
+                await current.get()._steps.read_ahead()  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - not for users
 
     def with_soft_limit(self, soft_limit_ms: int) -> Callable[..., Any]:
         """Return what to call for a job that has a soft limit of its own."""
@@ -247,6 +251,8 @@ class Handler:
             verdict = self._judged(error, retry_count)
         verdict = verdict if self._told is None else self._told(self, error, verdict, last_attempt)
         if steps is not None:
+            if steps.journal.was_read_late:
+                self._reads_ahead = True
             if steps.catch.state:
                 self._warn_of_mistakes(steps)
             steps.close()

@@ -12,7 +12,7 @@ from leveret._tasks.middleware import Middleware, that_define
 from leveret._workflows.waiting import is_wait
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Awaitable, Callable, Iterable
 
     from leveret._base.awaiting import GetLoop
 
@@ -47,12 +47,15 @@ def _refuse_manager(manager: object, around: Callable[[CurrentJob], Any], job: C
 
 
 def surrounded(
-    function: Callable[..., Any], middleware: Iterable[Middleware | Callable[..., Any]], loop: GetLoop
+    function: Callable[..., Any],
+    middleware: Iterable[Middleware | Callable[..., Any]],
+    loop: GetLoop,
+    prepare: Callable[[], Awaitable[None]],
 ) -> Callable[..., Any]:
     """Return a function that calls `function` inside the context manager of each middleware, the first outermost.
 
     Async context managers around a plain function run on `loop`. If the job has to wait, they are left without an
-    exception.
+    exception. `prepare` is awaited before the middleware of a coroutine function.
 
     Returns:
         `function` itself if no middleware runs around it.
@@ -67,7 +70,7 @@ def surrounded(
     if not around:
         return function
     if inspect.iscoroutinefunction(function):
-        return _around_coroutine(function, around)
+        return _around_coroutine(function, around, prepare)
 
     def call(*args: Any, **kwargs: Any) -> Any:
         result = waiting = None
@@ -101,11 +104,14 @@ def surrounded(
     return call
 
 
-def _around_coroutine(function: Callable[..., Any], around: Iterable[Callable[..., Any]]) -> Callable[..., Any]:
+def _around_coroutine(
+    function: Callable[..., Any], around: Iterable[Callable[..., Any]], prepare: Callable[[], Awaitable[None]]
+) -> Callable[..., Any]:
     async def call_async(*args: Any, **kwargs: Any) -> Any:
         result = None  # the result if a middleware suppresses the exception
         waiting = None
         job = current_job()
+        await prepare()
         async with AsyncExitStack() as stack:
             try:
                 for each in around:

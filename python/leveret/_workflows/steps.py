@@ -60,8 +60,9 @@ class Steps:
 
     async def read_ahead(self) -> None:
         """Do what `Journal.read_ahead` does, in a thread."""
-        with self.recording_outage():
-            await self.loop.to_store_thread(self.journal.read_ahead)
+        if not self.journal.is_read_ahead:
+            with self.recording_outage():
+                await self.loop.to_store_thread(self.journal.read_ahead)
 
     # Calls of the handler
 

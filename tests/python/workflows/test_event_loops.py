@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 import weakref
-from contextlib import nullcontext, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 
 import anyio
 import leveret
@@ -390,6 +390,26 @@ def test_a_stored_step_is_found_after_the_deadline_around_it(app, limited, monke
     paid = []
     flow = paying_until(limited, [600, -1, -1, -1], paid, 0, monkeypatch)
     assert (outcome(app, flow, max_retries=0), paid) == (None, ["first"])
+
+
+@pytest.mark.parametrize("limited", [timeout, fail_after])
+@pytest.mark.parametrize("place", ["before", "after"])
+def test_middleware_finds_its_stored_step_after_the_deadline_around_it(app, limited, place, monkeypatch):
+    paid, ends = [], []
+    flow = paying_until(limited, [600, -1, -1, -1], paid, 0, monkeypatch)
+
+    @asynccontextmanager
+    async def paying(_job):
+        if place == "before":
+            ends.append(await flow())
+        yield
+        if place == "after":
+            ends.append(await flow())
+
+    async def handler():
+        pass
+
+    assert (outcome(app, handler, max_retries=0, middleware=[paying]), ends, paid) == (None, [None], ["first"])
 
 
 @pytest.mark.parametrize("limited", TIMEOUTS)
