@@ -314,6 +314,9 @@ def disconnect_all() -> None:
 def close_all() -> None:
     """Stop the threads of workers and connections before the interpreter shuts down."""
     notice_fork()
+    # Closing wakes the daemon threads that wait. Python aborts if one still prints its traceback during the shutdown.
+    report = threading.excepthook
+    threading.excepthook = lambda raised: None if isinstance(raised.exc_value, Closed) else report(raised)
     for worker in list(running_workers.values()):
         worker.stop(0)
     for connection in list(_connections):

@@ -46,6 +46,22 @@ class Order:
 
 in_background(echo.send, Order(1))
 """,
+    "the wait for a result": """
+for _ in range(8):
+    in_background(echo.send().result)
+
+import atexit
+from leveret._jobs.connection import close_all
+
+def close_and_join():
+    close_all()
+    for thread in threading.enumerate():
+        if thread.name.endswith("(result)"):
+            thread.join()
+
+atexit.register(close_and_join)
+inside.set()
+""",
     "a handler": """
 @app.task
 def stubborn():
@@ -92,3 +108,4 @@ def test_a_program_ends_well_while_a_thread_is_in(place):
     program = f"{PRELUDE}\n{PROGRAMS[place]}\nassert inside.wait(30)\nsys.exit(7)"
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
     assert (ended.returncode, ended.stdout) == (7, "ended"), ended.stderr
+    assert "Exception in thread" not in ended.stderr
