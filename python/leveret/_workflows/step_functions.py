@@ -127,7 +127,8 @@ async def step_async(
         with steps.inside(name):
             value = function(*args, **kwargs)
         is_result = isinstance(value, Job | Jobs) or not inspect.isawaitable(value)  # awaiting a job waits for its end
-        return (True, _finish(steps, name, value, codec, began)) if is_result else (False, cast("Any", value))
+        with steps.loop.postponing_timeouts():
+            return (True, _finish(steps, name, value, codec, began)) if is_result else (False, cast("Any", value))
 
     with steps.loop.running.one(), steps.loop.order.away():
         value = None
@@ -137,4 +138,5 @@ async def step_async(
                 return value
         with steps.inside(name):
             value = await (function(*args, **kwargs) if value is None else value)
-        return await steps.loop.to_store_thread(_finish, steps, name, value, codec, began)
+        with steps.loop.postponing_timeouts():
+            return await steps.loop.to_store_thread(_finish, steps, name, value, codec, began)

@@ -18,6 +18,7 @@ from leveret._handlers.coroutines import running_coroutines
 from leveret._workflows.asyncio_support import internals
 from leveret._workflows.asyncio_support.timeouts import Timeouts
 from leveret._workflows.journal.entries import Entries
+from leveret._workflows.journal.journal import Journal
 from leveret.testing import Engine
 from support.event_loops import FACTORIES, LOOPS, MAKERS, app_with
 from support.processes import until
@@ -432,6 +433,35 @@ def test_a_store_that_is_too_slow_for_a_timeout_costs_no_attempt(app, limited, m
     paid = []
     flow = paying_until(limited, [600, 1, 600, 600], paid, 0, monkeypatch)
     assert (outcome(app, flow, max_retries=0), paid) == (None, ["first"])
+
+
+@pytest.mark.long("each waits for its timeout")
+@pytest.mark.parametrize(
+    "limited", [each for each in TIMEOUTS if each is not watchdog]
+)  # whose timer is another task's
+@pytest.mark.parametrize("loop", LOOPS)
+@pytest.mark.parametrize("parts", ["pay", "quote pay"])
+def test_a_timeout_waits_until_a_result_is_stored_and_ends_the_next_step(loop, limited, parts, monkeypatch):
+    app, paid = app_with(loop, next(iter(FACTORIES)), monkeypatch), []
+    put_step, loops, late = Journal.put_step, [], []
+
+    def put_late(journal, kind, name, members):
+        if name in parts.split():
+            late.append(name)
+            is_over = threading.Event()
+            loops[-1].call_soon_threadsafe(loops[-1].call_later, 0.2, is_over.set)  # after the timeout's timer
+            assert is_over.wait(60)
+        return put_step(journal, kind, name, members)
+
+    async def limit(work):
+        loops.append(asyncio.get_running_loop())
+        await current_job().step_async("order", int)
+        await limited(work)
+
+    monkeypatch.setattr(Journal, "put_step", put_late)
+    assert outcome(app, two_banks(limit, paid, (), parts)) is None
+    assert late in (parts.split()[:1], [])  # a slow machine may not get to the first step in time
+    assert paid == ["first" if late == ["pay"] else "second"]
 
 
 @pytest.mark.parametrize("rounds", range(40))

@@ -11,6 +11,7 @@ from leveret._base.errors import Waiting
 from leveret._jobs.steps_format import BEFORE_UNDO, STEP
 from leveret._workflows.asyncio_support.branches import are_others_alive, here, is_raced, left_behind
 from leveret._workflows.asyncio_support.divergence import Divergence, with_scopes
+from leveret._workflows.asyncio_support.postponing import await_postponed_timeouts, postponing_timeouts
 from leveret._workflows.asyncio_support.replay_order import LAST, ReplayOrder
 from leveret._workflows.asyncio_support.running_steps import INTERRUPTIONS, RunningSteps, to_store_thread
 from leveret._workflows.asyncio_support.timeouts import Timeouts
@@ -33,6 +34,7 @@ class AsyncioSupport:
 
     to_store_thread = staticmethod(to_store_thread)
     with_scopes = staticmethod(with_scopes)
+    postponing_timeouts = staticmethod(postponing_timeouts)
 
     def __init__(self, replay: Replay) -> None:
         self.running = RunningSteps(replay)
@@ -77,6 +79,8 @@ class AsyncioSupport:
                 await self.order.take(self._journal.entries.times[call.name] * 1000)  # the winner wins again
                 call.is_dropped = False
         self._divergence.enter(call)
+        if call.is_async and self._journal.read(call.key) is None:
+            await await_postponed_timeouts()
         if call.is_async and call.earlier is not None:
             await self._timeouts.repeat(call, call.earlier, self.order)
         elif not (call.is_async or call.stored_error) and self._timeouts.ahead and self._journal.read(call.key) is None:

@@ -16,6 +16,7 @@ from leveret._workflows.replay.calls import inside_step, tick
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
+    from concurrent.futures import Future
     from types import CodeType
 
 __all__ = ["Scope", "Scopes", "may_be_same", "run_scopes", "scopes_around", "stack_of"]
@@ -69,8 +70,14 @@ class Scope:
     """Whether it is known that no earlier run has got through it."""
     is_repeated = False
     """Whether a call waits for its end, because an earlier run has not come to any call in it."""
+    has_stored = False
+    """Whether the result of a step may still be on its way out of it."""
+    overdue: Future[None] | None = None
+    """Made when its timer is postponed, and set after that has had its turn."""
 
     def __init__(self, stack: Stack) -> None:
+        self.storing: set[object] = set()
+        """Has a member for each result that is being stored in it."""
         self.stack = stack
         self.branch = here()
         self.step = inside_step.get()

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from leveret._workflows.asyncio_support.branches import here, make_task, watched
 from leveret._workflows.asyncio_support.internals import EXPIRING
+from leveret._workflows.asyncio_support.postponing import postpone
 from leveret._workflows.asyncio_support.timeout_scopes import Scope, Scopes, run_scopes, stack_of
 from leveret._workflows.replay.calls import tick
 
@@ -74,6 +75,13 @@ class Timer:
         token = last_timer.set(self)
         self._end()
         last_timer.reset(token)
+
+    def on_due(self, callback: Callable[..., object], *args: object) -> None:
+        """Call its callback, now or after the results in its scope are stored. The event loop calls this."""
+        if (scope := self.scope) and (scope.storing or scope.has_stored) and (handle := self.handle and self.handle()):
+            postpone(scope, handle, partial(callback, *args))
+        else:
+            callback(*args)
 
     def has_raised(self, error: BaseException) -> bool:
         """Return whether an exception is the TimeoutError of this timeout."""
@@ -212,12 +220,13 @@ def watch(loop: Any) -> bool:
     def call_at(when: float, callback: Any, *args: Any, **options: Any) -> Any:
         timer = _counted(callback, args) if getattr(callback, "__name__", "") in EXPIRING else Timer()
         given = (callback, *args) if timer.owner is None else (timer.fire,)
-        return _register(loop, timer, when - loop.time(), partial(set_at, when, *given, **options))
+        return _register(loop, timer, when - loop.time(), partial(set_at, when, timer.on_due, *given, **options))
 
     def call_later(delay: float, callback: Any, *args: Any, **options: Any) -> Any:
         if isinstance(getattr(callback, "__self__", None), Timer):  # from `call_at`
             return set_later(delay, callback, *args, **options)
-        return _register(loop, Timer(), delay, partial(set_later, delay, callback, *args, **options))
+        timer = Timer()
+        return _register(loop, timer, delay, partial(set_later, delay, timer.on_due, callback, *args, **options))
 
     loop.create_task, loop.call_at, loop.call_soon = create_task, call_at, partial(_call_soon, loop, loop.call_soon)
     if not isinstance(loop, asyncio.BaseEventLoop):  # whose `call_later` uses `call_at`

@@ -270,7 +270,8 @@ class Failures:
         error = RuntimeError(
             f'cannot go on to "{call.name}": an earlier run of the job has come to "{stored}", and this run would take '
             "another way, because a timeout has ended in only one of them; put all that takes time inside the timeout "
-            "into steps, or move the timeout into the step's function"
+            "into steps, or move the timeout into the step's function. For a fixed deadline, use asyncio.timeout_at "
+            "directly around the step"
         )
         call.is_dropped = True
         self.record_outage(AFTER_TIMEOUTS, error)

@@ -1,0 +1,62 @@
+"""Postpones a timeout while a step's result is being stored. Otherwise a job would pay, and then take its fallback."""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import Future
+from contextlib import contextmanager
+from functools import partial
+from typing import TYPE_CHECKING
+
+from leveret._workflows.asyncio_support.timeout_scopes import Scope, scopes_around
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator
+
+_POLL_INTERVAL = 0.01
+_ROUNDS = 32
+"""Of the event loop, for a result or a cancellation to pass through the tasks between a step and its timeout."""
+
+
+@contextmanager
+def postponing_timeouts() -> Generator[None]:
+    """Keep the timers around the caller from firing during a `with` block. Any thread."""
+    scopes, mine = scopes_around(), object()
+    for scope in scopes:
+        scope.storing.add(mine)
+    try:
+        yield
+    finally:
+        for scope in scopes:
+            scope.has_stored = True
+            scope.storing.remove(mine)
+
+
+def _after(rounds: int, function: Callable[[], object]) -> None:
+    asyncio.get_running_loop().call_soon(partial(_after, rounds - 1, function) if rounds else function)
+
+
+def postpone(scope: Scope, handle: asyncio.Handle, fire: Callable[[], object]) -> None:
+    """Call the function of a timer that is due when the results in its scope have arrived, unless it is cancelled."""
+    overdue = scope.overdue = Future[None]()
+    overdue.set_running_or_notify_cancel()  # so that a cancelled call does not cancel it
+
+    def check() -> None:
+        if scope.storing:
+            asyncio.get_running_loop().call_later(_POLL_INTERVAL, check)
+        elif scope.has_stored:
+            scope.has_stored = False
+            _after(_ROUNDS, check)
+        else:
+            _after(_ROUNDS, partial(overdue.set_result, None))
+            if not handle.cancelled():
+                fire()
+
+    check()
+
+
+async def await_postponed_timeouts() -> None:
+    """Let the postponed timers around the caller fire, so that no step begins after its deadline."""
+    for scope in scopes_around():
+        if scope.overdue is not None:
+            await asyncio.wrap_future(scope.overdue)
