@@ -17,6 +17,7 @@ from leveret import current_job
 from leveret._handlers.coroutines import running_coroutines
 from leveret._workflows.asyncio_support import internals
 from leveret._workflows.asyncio_support.timeouts import Timeouts
+from leveret._workflows.asyncio_support.timers import timers_around
 from leveret._workflows.journal.entries import Entries
 from leveret._workflows.journal.journal import Journal
 from leveret.testing import Engine
@@ -292,6 +293,55 @@ def test_a_run_whose_timeout_hides_a_kept_step_is_retried(app, limited, parts):
 def test_a_deadline_that_has_passed_leads_a_later_run_to_no_other_step(loop, limited, parts, monkeypatch):
     app, paid = app_with(loop, next(iter(FACTORIES)), monkeypatch), []
     assert (outcome(app, two_banks(only_in({2, 3}, limited, -1), paid, {2, 3}, parts)), paid) == (None, ["first"])
+
+
+@pytest.mark.parametrize("limited", [timeout, wait_for])
+@pytest.mark.parametrize("other_way", ["ship", "refund"])
+def test_a_run_that_leaves_a_stored_timeout_without_awaiting_takes_no_other_way(app, limited, other_way):
+    done = []
+
+    async def pay():
+        await current_job().step_async("pay", int)
+        if not done:  # as with a lock that is free in later runs
+            timers_around()[0].when = 0
+            asyncio.get_running_loop().call_soon(timers_around()[0].fire)
+            await asyncio.Event().wait()
+
+    async def flow():
+        job, way = current_job(), "refund"
+        with suppress(TimeoutError):
+            await only_in((), limited)(pay)
+            way = other_way
+        await job.step_async(way, note, done, way)
+        await job.sleep_async("pause", 1)
+
+    end = outcome(app, flow)
+    assert done == ["refund"]
+    assert end is None if other_way == "refund" else 'has led an earlier run of the job to "refund"' in end.message
+
+
+@pytest.mark.parametrize("rounds", [3, 20])
+def test_no_step_begins_while_a_repeated_timeout_is_on_its_way_through_tasks(app, rounds):
+    paid = []
+
+    async def first_bank(has_fired):
+        await current_job().step_async("quote", int)
+        await (has_fired if paid else asyncio.Event()).wait()
+        await current_job().step_async("pay", note, paid, "first")
+
+    async def passing_on_slowly(_work):
+        await current_job().step_async("order", int)
+        with anyio.fail_after(LIMIT):
+            task = asyncio.create_task(first_bank(has_fired := asyncio.Event()))
+            try:
+                await asyncio.shield(task)
+            finally:
+                has_fired.set()
+                after(rounds, task.cancel)
+                with anyio.CancelScope(shield=True):
+                    await asyncio.wait([task])
+
+    assert (outcome(app, two_banks(passing_on_slowly, paid, ())), paid) == (None, ["second"])
 
 
 def after(rounds, action):

@@ -11,7 +11,11 @@ from leveret._base.errors import Waiting
 from leveret._jobs.steps_format import BEFORE_UNDO, STEP
 from leveret._workflows.asyncio_support.branches import are_others_alive, here, is_raced, left_behind
 from leveret._workflows.asyncio_support.divergence import Divergence, with_scopes
-from leveret._workflows.asyncio_support.postponing import await_postponed_timeouts, postponing_timeouts
+from leveret._workflows.asyncio_support.postponing import (
+    await_cancellations,
+    await_postponed_timeouts,
+    postponing_timeouts,
+)
 from leveret._workflows.asyncio_support.replay_order import LAST, ReplayOrder
 from leveret._workflows.asyncio_support.running_steps import INTERRUPTIONS, RunningSteps, to_store_thread
 from leveret._workflows.asyncio_support.timeouts import Timeouts
@@ -74,6 +78,8 @@ class AsyncioSupport:
             if self._journal.read(call.key) is None:
                 await self._divergence.repeat(call, self.order)
                 await self._await_new(call, self.order)
+                if self._timeouts.ahead or self._divergence.ahead:
+                    await await_cancellations()
             elif call.method == "step" and is_raced(call.branch):
                 call.is_dropped = True  # if it is cancelled here
                 await self.order.take(self._journal.entries.times[call.name] * 1000)  # the winner wins again

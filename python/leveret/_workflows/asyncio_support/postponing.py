@@ -60,3 +60,9 @@ async def await_postponed_timeouts() -> None:
     for scope in scopes_around():
         if scope.overdue is not None:
             await asyncio.wrap_future(scope.overdue)
+
+
+async def await_cancellations() -> None:
+    """Let the cancellation of a timer that has just fired reach the caller."""
+    for _ in range(_ROUNDS):
+        await asyncio.sleep(0)

@@ -58,6 +58,8 @@ class Timeouts:
         self._owed: dict[str, tuple[StoredError, float, Branch]] = {}
         """Each with the time until which it is waited for."""
         self._met: set[str] = set()
+        self._due: dict[asyncio.Task[Any] | None, tuple[str, Timer, Branch]] = {}
+        """The stored timeout that each task ends when it next awaits or makes a call."""
 
     # Seeing cuts
 
@@ -69,6 +71,7 @@ class Timeouts:
             for task in asyncio.all_tasks():
                 self._observe(task, adopt(task))
         self._observe(asyncio.current_task(), here())
+        self._end_due(asyncio.current_task())
 
     def record_begin(self, name: str, timers: Sequence[Timer]) -> None:
         """Record a call, and observe the tasks that lead to it."""
@@ -137,15 +140,15 @@ class Timeouts:
             scope.first = scope.first or name
         self._record_end(name, timers_around())
 
-    def _record_end(self, name: str, timers: Sequence[Timer]) -> list[tuple[int, Timer]]:
-        """Record the last call in the scopes of timeouts. Return those that an earlier run saw end next, and when."""
+    def _record_end(self, name: str, timers: Sequence[Timer]) -> list[tuple[str, StoredError, Timer]]:
+        """Record the last call in the scopes of timeouts. Return those that an earlier run saw end next."""
         drop_timer()
-        over: list[tuple[int, Timer]] = []
+        over: list[tuple[str, StoredError, Timer]] = []
         for depth, timer in enumerate(timers if self._journal.loaded else (), 1):
             pause = f"{name}{TIMEOUT}{depth}"
             timer.between_calls = partial(self._record_timeout, pause, timer)
             if (earlier := self._failures.earlier(pause)) is not None:
-                over.append((earlier.at, timer))
+                over.append((pause, earlier, timer))
         return over
 
     def _record_timeout(self, name: str, timer: Timer) -> None:
@@ -155,11 +158,26 @@ class Timeouts:
         """End the timeouts around a call that an earlier run saw end before its next call."""
         for timer in call.timers:
             timer.calls -= 1
-        for at, timer in self._record_end(call.name, call.timers):
+        for name, earlier, timer in self._record_end(call.name, call.timers):
             with order.calling(call):
-                await order.take(at)
-            if timer.is_set:
-                timer.fire()
+                await order.take(earlier.at)
+            if timer.is_set and timer.owner is not None:
+                branch = timer.scope.branch if timer.scope else ()
+                self._owed[name] = earlier, time.monotonic() + _patience(earlier), branch
+                self._due[asyncio.current_task()] = name, timer, call.branch
+                asyncio.get_running_loop().call_soon(self._end_due, asyncio.current_task())
+
+    def _end_due(self, task: asyncio.Task[Any] | None) -> None:
+        """End a task's stored timeout. It stays owed if the task has left it without awaiting anything."""
+        if task is None or task not in self._due:
+            return
+        name, timer, branch = self._due.pop(task)
+        # Python 3.11's `wait_for` runs the coroutine in a task, and cancels its timer only after that has ended.
+        is_wait_for = asyncio.isfuture(timer.owner) and timer.scope and timer.scope.branch == branch[:-1]
+        if timer.is_set and not (is_wait_for and task.done()):
+            timer.fire()
+        if timer.has_fired:
+            self._owed.pop(name, None)
 
     @staticmethod
     async def repeat(call: Call, earlier: StoredError, order: ReplayOrder) -> None:
@@ -221,6 +239,6 @@ class Timeouts:
             if not (at_end and branch):  # the handler need not wait for that task
                 why = f'a timeout has led an earlier run of the job to "{entry.then}"'
                 why += ", and this run would take another way, because kept steps take no time"
-                remedy = "put all that takes time inside the timeout into steps, or use asyncio.timeout"
+                remedy = "put all that takes time inside the timeout into steps"
                 return final(RuntimeError(f"cannot go on: {why}; {remedy}"))
         return None
