@@ -210,14 +210,10 @@ class RabbitNode:
         """
         self.ctl("eval", "[dets:sync(Table) || Table <- dets:all()].")
 
-    def delete_queues(self, above: int) -> None:
-        """Deletes the quorum queues if there are more than so many, except Leveret's own in the virtual host ``/``."""
-        if len(list(Path(str(self._home)).glob("data/*/quorum/*/*"))) > above:
-            self._eval(
-                '[catch rabbit_amqqueue:delete(Q, false, false, <<"tests">>)'
-                " || Q <- rabbit_amqqueue:list_by_type(quorum), {resource, Host, _, Name} <- [amqqueue:get_name(Q)],"
-                ' Host /= <<"/">> orelse string:prefix(Name, "leveret.") == nomatch], ok'
-            )
+    def count_queues(self) -> int:
+        """Returns the number of quorum queues and streams in all virtual hosts."""
+        home = Path(str(self._home))
+        return len([*home.glob("data/*/quorum/*/*/"), *home.glob("data/*/stream/*/")])
 
     def stop_node(self) -> None:
         """Stops the node cleanly and keeps its data for the next ``start``."""

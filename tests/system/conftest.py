@@ -30,10 +30,12 @@ def node() -> Iterator[RabbitNode]:
 
 
 @pytest.fixture(autouse=True, scope="module")
-def _delete_earlier_queues() -> None:
-    """Tests leave thousands of queues, and 1,000 idle ones take 7 % of a core."""
+def _empty_a_full_node() -> None:
+    """Tests leave thousands of queues, streams and virtual hosts. Those cost more processor time than a new start."""
     for running in _shared_nodes:
-        running.delete_queues(above=200)
+        if running.count_queues() > 300:
+            running.stop()
+            running.start()
 
 
 @pytest.fixture(autouse=True)
