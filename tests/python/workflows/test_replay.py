@@ -63,10 +63,10 @@ async def with_task():
 
 
 @pytest.mark.parametrize(
-    ("work", "usual"), [(computing, 0), (yielding, 1), (sleeping, 12), (with_task, 14), (with_timeout, 16)]
+    ("work", "usual"), [(computing, 0), (yielding, 1), (sleeping, 11), (with_task, 13), (with_timeout, 16)]
 )
 def test_the_hooks_cost_a_job_without_steps_few_calls(app, work, usual):
-    # docs/adr/0087-hooks-in-the-event-loop.md has these numbers.
+    # docs/adr/0087-hooks-in-the-event-loop.md has the exact numbers.
     calls = []
 
     def count(frame, event, _argument):

@@ -14,8 +14,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
 _POLL_INTERVAL = 0.01
-_ROUNDS = 32
-"""Of the event loop, for a result or a cancellation to pass through the tasks between a step and its timeout."""
+ROUNDS = 32
+"""Of the event loop, for a result or a cancellation to pass through nested tasks. Each `gather` or `TaskGroup` takes
+up to four."""
 
 
 @contextmanager
@@ -46,9 +47,9 @@ def postpone(scope: Scope, handle: asyncio.Handle, fire: Callable[[], object]) -
             asyncio.get_running_loop().call_later(_POLL_INTERVAL, check)
         elif scope.has_stored:
             scope.has_stored = False
-            _after(_ROUNDS, check)
+            _after(ROUNDS, check)
         else:
-            _after(_ROUNDS, partial(overdue.set_result, None))
+            _after(ROUNDS, partial(overdue.set_result, None))
             if not handle.cancelled():
                 fire()
 
@@ -64,5 +65,5 @@ async def await_postponed_timeouts() -> None:
 
 async def await_cancellations() -> None:
     """Let the cancellation of a timer that has just fired reach the caller."""
-    for _ in range(_ROUNDS):
+    for _ in range(ROUNDS):
         await asyncio.sleep(0)

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from leveret._workflows.asyncio_support.branches import here, left_behind
+from leveret._workflows.asyncio_support.postponing import ROUNDS
 from leveret._workflows.asyncio_support.timers import seconds_left
 from leveret._workflows.replay.calls import tick
 
@@ -25,9 +26,6 @@ __all__ = ["LAST", "ReplayOrder"]
 
 LAST = math.inf
 """The rank of those that go on together, after all others."""
-_QUIET = 32
-"""Rounds of the event loop without a call of the job, after which no branch is on its way to one. An exception needs
-up to four rounds for each `gather` or `TaskGroup` that it leaves."""
 _POLL_INTERVAL = 0.001
 """Seconds between two polls while a call is at the store, or a timeout is waited for."""
 
@@ -105,7 +103,7 @@ class ReplayOrder:
             self._loop.call_later(_POLL_INTERVAL, self._poll)
             return
         self._quiet += 1
-        if self._quiet > _QUIET:
+        if self._quiet > ROUNDS:  # no branch is on its way to a call
             self._quiet, self.is_ordering = 0, False
             while self._waiting and not self.is_ordering:
                 rank, _, turn = heapq.heappop(self._waiting)
