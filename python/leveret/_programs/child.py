@@ -36,6 +36,12 @@ if TYPE_CHECKING:
     from leveret.schedules.supervisor import KeepingSchedules
 
 _SET_UP = 2
+_AUTO_INSTRUMENTATION = "opentelemetry.instrumentation.auto_instrumentation"
+
+
+def is_auto_instrumented() -> bool:
+    """Return whether `opentelemetry-instrument` traces this process. An app's own set-up runs again in each process."""
+    return _AUTO_INSTRUMENTATION in sys.modules and "leveret.otel" in sys.modules
 
 
 def share_of_cores(processes: int) -> dict[str, str]:
@@ -72,8 +78,7 @@ def command(  # noqa: PLR0913 - each is named at the call
     words += ["--one-url"] * one_url + [f"--settings-to={report.descriptor}", f"--log-to={report.log}"]
     if keeping is not None:
         words += [f"--schedules-to={keeping.address}", *(f"--scheduler={each}" for each in keeping.for_template)]
-    # This process loads no app, so only `opentelemetry-instrument` can have imported the module.
-    words += ["--instrumented"] * ("leveret.otel" in sys.modules)
+    words += ["--instrumented"] * is_auto_instrumented()
     for each in targets:
         # Processes that start later have the same plugins, also if their files are built again.
         words += [f"--app={each}"] if is_app(each) else [f"--plugin={each}", f"--kept={_core.keep_plugin(each)}"]
@@ -134,7 +139,7 @@ def _application(app: Any) -> str:
 def _instrument() -> None:
     """Set up OpenTelemetry as `opentelemetry-instrument` did in the worker. Its older versions leave that to us."""
     if "leveret.otel" not in sys.modules:
-        import_module("opentelemetry.instrumentation.auto_instrumentation.sitecustomize")
+        import_module(f"{_AUTO_INSTRUMENTATION}.sitecustomize")
 
 
 def _tell_of_schedules(arguments: _Arguments, apps: Sequence[AnyApp]) -> None:

@@ -13,6 +13,7 @@ from django.conf import settings
 from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
 
+from leveret._programs.child import is_auto_instrumented
 from leveret._tasks.publishing import connection_of
 from leveret.cli import COMMANDS, main
 from leveret.cli._arguments import hide_passwords
@@ -55,11 +56,7 @@ class Command(BaseCommand):
         before = {name: os.environ[name] for name in variables if name in os.environ}
         os.environ.update(variables)
         # A new process would not know that it is instrumented.
-        if (
-            words[:1] == ["worker"]
-            and vars(self).get("_called_from_command_line")
-            and "leveret.otel" not in sys.modules
-        ):
+        if words[:1] == ["worker"] and vars(self).get("_called_from_command_line") and not is_auto_instrumented():
             _become_worker(words)
         try:
             main(words)
