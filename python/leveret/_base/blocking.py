@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-CALL_INSTEAD = "write job.call(task.args(...)) with job = leveret.current_job(), which waits without a thread"
+CALL_INSTEAD = 'write job.call("name", task.args(...)) with job = leveret.current_job(), which waits without a thread'
 """The remedy for a handler that waits for another job."""
 _LOOK_AGAIN = 0.02
 """Seconds between two checks with green threads. Other green threads run in between."""
@@ -26,6 +26,7 @@ _told = -_TOLD_EVERY
 # Flags of code objects. `inspect` has them too, but takes long to import.
 _FUNCTION = 0x2
 _COROUTINE = 0x80 | 0x200
+_RUN_LOOPS = ("asyncio.base_events", "asyncio.runners")
 
 
 def is_green() -> bool:
@@ -116,9 +117,36 @@ def tell_of_wait(task: str) -> None:
 
 
 def _in_loop() -> bool:
-    """Return whether this thread runs an event loop. Does not import asyncio."""
+    """Return whether an event loop waits for the caller to return. Does not import asyncio."""
     running = getattr(sys.modules.get("asyncio.events"), "_get_running_loop", None)  # it may be half imported
-    return running is not None and running() is not None
+    if running is None or running() is None:
+        return False
+    if "greenlet" not in sys.modules:
+        return True
+    # Playwright's sync API marks a loop as running, but keeps it suspended in a greenlet that has not called us.
+    frames = list(_callers())
+    greenlet = sys.modules["greenlet"].getcurrent()
+    while (greenlet := greenlet.parent) is not None:
+        frames += _from(greenlet.gr_frame)
+    return any(each.f_code.co_flags & _COROUTINE or each.f_globals.get("__name__") in _RUN_LOOPS for each in frames)
+
+
+def _from(frame: FrameType | None) -> Generator[FrameType]:
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
+
+
+def _callers() -> Generator[FrameType]:
+    """Return the frames above the calling function, from the inside out."""
+    return _from(sys._getframe(2))  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - documented
+
+
+def _remedy(instead: str) -> str:
+    """Return the advice for a call that blocks a loop. A callback cannot await."""
+    if any(frame.f_code.co_flags & _COROUTINE for frame in _callers()):
+        return f"use: {instead}"
+    return f"do this in another thread, or in a coroutine use: {instead}"
 
 
 def in_cell() -> bool:
@@ -127,14 +155,12 @@ def in_cell() -> bool:
     Notebooks run their cells from a coroutine, and expect them to block. So a cell is top-level code of `__main__` that
     comes before any coroutine in the stack.
     """
-    frame: FrameType | None = sys._getframe(1)  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - documented
     found = False
-    while frame is not None:
+    for frame in _callers():
         flags = frame.f_code.co_flags
         found = found or (not flags & _FUNCTION and frame.f_globals.get("__name__") == "__main__")
         if flags & _COROUTINE:
             return found
-        frame = frame.f_back
     return False
 
 
@@ -142,7 +168,7 @@ def refuse_in_loop(instead: str) -> None:
     """Raise RuntimeError if this thread runs an event loop, except in a cell of a notebook."""
     if _in_loop() and not in_cell():
         raise RuntimeError(
-            f"cannot wait for a result here: this thread runs an event loop, which would be blocked; use: {instead}"
+            f"cannot wait for a result here: this thread runs an event loop, which would be blocked; {_remedy(instead)}"
         )
 
 
@@ -153,13 +179,13 @@ def warn_in_loop(instead: str) -> None:
     """Warn if this thread runs an event loop, except in a cell. Only the first call of a process warns."""
     global _warned  # noqa: PLW0603 - one word, of this module
     running = getattr(sys.modules.get("asyncio.events"), "_get_running_loop", None)  # as _in_loop, without a call
-    if running is None or _warned or running() is None or in_cell():
+    if running is None or _warned or running() is None or not _in_loop() or in_cell():
         return
     _warned = True
     import warnings
 
     warnings.warn(
-        f"sending waits for the broker and blocks this thread's event loop; use: await task.{instead}(…)",
+        "sending waits for the broker and blocks this thread's event loop; " + _remedy(f"await task.{instead}(…)"),
         RuntimeWarning,
         stacklevel=3,
     )

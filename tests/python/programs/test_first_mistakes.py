@@ -55,7 +55,7 @@ def test_a_wait_inside_a_task_names_the_call_that_needs_no_thread(tmp_path, capl
             blocking.tell_of_wait("child")
             child.send().result(0)
 
-        with app.worker(threads=1), pytest.raises(leveret.JobDead, match=r"ResultTimeout.*job\.call\(task\.args"):
+        with app.worker(threads=1), pytest.raises(leveret.JobDead, match=r"ResultTimeout.*job\.call\(.name., task"):
             parent.send().result(PATIENCE)
     assert any("job.call(" in each.message for each in caplog.records if "occupies its thread" in each.message)
 

@@ -10,7 +10,6 @@ from system.dashboard.test_pages import browser, patient, site  # noqa: F401 - f
 
 pytestmark = [
     pytest.mark.long("opens a browser for each test, and needs Chromium"),
-    pytest.mark.filterwarnings("ignore:sending waits for the broker"),  # Playwright has an event loop in this thread
 ]
 
 TASKS = """

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 pytestmark = [
     pytest.mark.long("opens a browser, and waits for workers' reports"),
     pytest.mark.each_broker_in_ci,
-    pytest.mark.filterwarnings("ignore:sending waits for the broker"),  # Playwright has an event loop in this thread
 ]
 
 TASKS = """
