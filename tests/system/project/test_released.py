@@ -87,7 +87,7 @@ def cpp_worker(tmp_path_factory):
             return [LEVERET, "worker", f"{built}.so"]
         libraries = shlex.split(processes.leveret("config", "--libs").stdout)
         subprocess.run(["g++", compiled, "-o", built, *libraries], check=True)
-        return [built]
+        return [built, how] if how == "embedded" else [built]
 
     return command
 
@@ -106,7 +106,7 @@ def vhost(node):
 
 
 def test_the_releases_are_kept() -> None:
-    assert {"e3af0a2", "9ff0434", "eaf83f5", "12d7042", "2fe2a03"} <= set(RELEASES)
+    assert {"e3af0a2", "9ff0434", "eaf83f5", "12d7042", "2fe2a03", "edc07ad"} <= set(RELEASES)
 
 
 @every_release
@@ -298,3 +298,14 @@ def test_cpp_has_batch_tasks_and_costs(release, how, cpp_worker, tmp_path) -> No
         jobs += [app.send_task("spend", [tokens]) for tokens in (7, 101)]
         run_burst(cpp_worker(release, how), url)
         assert [ended.result or ended.state for ended in app.results(jobs, PATIENCE)] == [2, "dead", 7, "dead"]
+
+
+@releases_with("include/leveret/lifespan.hpp")
+@pytest.mark.parametrize("how", ["plugin", "program", "embedded"])
+def test_cpp_has_lifespans_and_sends_in_strict_order(release, how, cpp_worker, tmp_path) -> None:
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    with package.App(url) as app:
+        lifespans, sent = app.send_task("lifespans"), app.send_task("send_entries", [url])
+        run_burst(cpp_worker(release, how), url)
+        assert lifespans.result(timeout=PATIENCE) == 1
+        assert [app.job(each).result(timeout=PATIENCE) for each in sent.result(timeout=PATIENCE)] == [0, 1, 2]
