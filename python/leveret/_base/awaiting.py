@@ -198,7 +198,11 @@ def _start_spare() -> asyncio.AbstractEventLoop:
     made = asyncio.new_event_loop()
     loop = _spare.setdefault(os.getpid(), made)  # atomic, so it needs no lock
     if loop is made:
-        start_thread(loop.run_forever, "leveret-sending")
+        try:
+            start_thread(loop.run_forever, "leveret-sending")
+        except RuntimeError:  # the next caller tries again
+            _spare.pop(os.getpid()).close()
+            raise
     else:
         made.close()
     return loop

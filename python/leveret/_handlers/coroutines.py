@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 from leveret._base.blocking import new_lock, start_thread
+from leveret._base.worker_failures import returning
 
 if TYPE_CHECKING:
     import asyncio
@@ -56,7 +57,13 @@ class Coroutines:
             coroutine.close()
             self._room.put(None)  # for the next thread that waits
             return
-        loop = self.loop()
+        try:
+            loop = self.loop()
+        except (RuntimeError, OSError) as error:  # no thread, or no file descriptor
+            coroutine.close()
+            context.run(pending.failed, returning(error))
+            self._room.put(None)
+            return
         self._waiting.append((coroutine, context, pending))
         with self._lock:
             wake, self._woken = not self._woken, True
@@ -134,9 +141,14 @@ class Coroutines:
 
         with self._lock:
             if self._loop is None:
-                self._loop = asyncio.new_event_loop()
-                watch(self._loop)
-                self._thread = start_thread(partial(self._serve, self._loop), "leveret-coroutines")
+                loop = asyncio.new_event_loop()
+                try:
+                    watch(loop)
+                    self._thread = start_thread(partial(self._serve, loop), "leveret-coroutines")
+                except RuntimeError:
+                    loop.close()
+                    raise
+                self._loop = loop
             return self._loop
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:

@@ -26,6 +26,7 @@ from leveret import _core
 from leveret._base.django_care import cared_for
 from leveret._base.durations import milliseconds
 from leveret._base.errors import Reject, RetryAfter, Unsupported
+from leveret._base.worker_failures import is_worker_failure, returning
 from leveret._base.worker_loops import worker_loops
 from leveret._handlers.batches import checking, described_batch, for_call, parameters_of_call
 from leveret._handlers.coroutines import Coroutines
@@ -234,7 +235,7 @@ class Handler:
 
     def failed(self, error: BaseException, retry_count: int, last_attempt: bool, steps: Steps | None = None) -> Verdict:  # noqa: FBT001 - the extension module calls it
         """Return the verdict on an attempt that raised `error`. `steps` is None if it has used none."""
-        error = (steps and steps.journal.version.refusal) or error
+        error = (steps and steps.run.halted) or self._or_returned(error, steps, last_attempt=last_attempt)
         if steps is not None and self.spawn is None:
             steps.loop.running.finish(error)
         if steps is not None and steps.run.wait is not None and is_wait(error):
@@ -257,6 +258,13 @@ class Handler:
                 self._warn_of_mistakes(steps)
             steps.close()
         return verdict
+
+    def _or_returned(self, error: BaseException, steps: Steps | None, *, last_attempt: bool) -> BaseException:
+        """Return an exception, or what returns the job if the worker has failed and the job may start again."""
+        if not all(map(is_worker_failure, leaves(error))):
+            return error
+        never_twice = steps.run.never_twice if steps else last_attempt and self.spec.settings.max_crashes == 1
+        return error if never_twice else returning(error)
 
     def _judged_with_steps(self, error: BaseException, retry_count: int, steps: Steps) -> Verdict:
         retry_count = 0 if steps.run.advanced else retry_count  # a new step starts the backoff again

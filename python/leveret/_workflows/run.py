@@ -89,6 +89,8 @@ class Run:
         """Whether it has stored a new step."""
         self.wait: Wait | None = None
         """Of the waits that have reached the handler, the one that is due first."""
+        self.halted: BaseException | None = None
+        """Set if it must not go on. That decides the outcome, whatever the handler makes of it."""
         self.is_ending = False
         self.slowest_step = 0.0
         """In seconds."""
@@ -150,6 +152,11 @@ class Run:
         if (report := self._progress) is not None:
             self._progress = None
             self.probe.set_progress(report)
+
+    def halt(self, error: BaseException) -> BaseException:
+        """Let no further call begin, and return the exception with which the run ends. The first one counts."""
+        self.halted = self.halted or error
+        return self.halted
 
     def refusal(self, kind: Kind, name: str, why: str, error: type[Exception] = ValueError) -> Exception:
         """Return an error that no retry can change."""

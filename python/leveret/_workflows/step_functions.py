@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 import msgspec
 
 from leveret._base.clock import now
+from leveret._base.step_threads import to_store_thread_or_here
 from leveret._jobs.job import Job, Jobs
 from leveret._jobs.outcomes import Outcomes
 from leveret._jobs.step_values import codec_of, returned_by
@@ -139,4 +140,4 @@ async def step_async(
         with steps.inside(name):
             value = await (function(*args, **kwargs) if value is None else value)
         with steps.loop.postponing_timeouts():
-            return await steps.loop.to_store_thread(_finish, steps, name, value, codec, began)
+            return await to_store_thread_or_here(_finish, steps, name, value, codec, began)

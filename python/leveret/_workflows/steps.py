@@ -9,12 +9,14 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from leveret._base.blocking import warn_of_blocking
 from leveret._base.errors import BrokerUnavailable, PublishUnknown, RetryAfter, Waiting
+from leveret._base.worker_failures import is_worker_failure, returning
 from leveret._jobs.steps_format import STEP
 from leveret._workflows.asyncio_support.interface import AsyncioSupport
 from leveret._workflows.journal.journal import Journal
 from leveret._workflows.replay.calls import inside_step
 from leveret._workflows.replay.decision import Replay
 from leveret._workflows.run import Run
+from leveret._workflows.waiting import leaves
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Generator
@@ -55,7 +57,10 @@ class Steps:
         self.outages: list[BaseException] = []
         """The errors that the store has caused. They do not count as attempts."""
         self._of_functions: list[BaseException] = []
-        """Such errors that the functions of steps have raised, perhaps because of another broker."""
+        """Such errors that the functions of steps have raised, perhaps because of another broker.
+
+        For a job that must never start twice: all errors of these functions.
+        """
         self._going: set[Call] = set()
 
     async def read_ahead(self) -> None:
@@ -104,7 +109,7 @@ class Steps:
         except (Waiting, GeneratorExit):
             raise
         except BaseException as error:
-            call.is_dropped |= isinstance(error, RetryAfter) or self.catch.is_own(error)
+            call.is_dropped |= isinstance(error, RetryAfter) or self.catch.is_own(error) or bool(self.run.halted)
             if call.is_dropped:
                 self.run.names.discard(call.name)
             elif call.name and error not in self.outages:
@@ -115,7 +120,7 @@ class Steps:
 
     @contextmanager
     def recording_outage(self, name: str = "") -> Generator[None]:
-        """Record the error if the store cannot be reached inside a `with` block."""
+        """Record the error if the store cannot be reached inside a `with` block, or if the worker fails."""
         try:
             yield
         except _OUTAGES as error:
@@ -124,6 +129,14 @@ class Steps:
                 self.replay.failures.record_outage(name, error)
                 self.run.job.last_attempt = self.run.never_twice and not self.catch.state
             raise
+        except (RuntimeError, ExceptionGroup) as error:
+            if self._is_of_worker(error):
+                raise self.run.halt(returning(error)) from error
+            raise
+
+    def _is_of_worker(self, error: BaseException) -> bool:
+        """Return whether the worker has failed, and the call may begin again in another run."""
+        return all(map(is_worker_failure, leaves(error))) and error not in self._of_functions
 
     @contextmanager
     def parking(self) -> Generator[None]:
@@ -149,7 +162,7 @@ class Steps:
             yield
         except BaseException as error:
             self.journal.add_steps(-1)
-            if isinstance(error, _OUTAGES) and error not in self.outages:
+            if (isinstance(error, _OUTAGES) or self.run.never_twice) and error not in self.outages:
                 self._of_functions.append(error)
             raise
         finally:
@@ -166,7 +179,7 @@ class Steps:
         """Return the error for a handler that has returned although its job has to wait, or past an undo."""
         if self.run.wait is not None:
             return self.run.swallowed_wait()
-        error = self.journal.version.refusal or self.replay.undos.skipped() or self.catch.swallowed()
+        error = self.run.halted or self.replay.undos.skipped() or self.catch.swallowed()
         if (error := error or self.loop.missed_timeout()) is None:
             self.close()
         return error

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from leveret._base.awaiting import callers_loop
 from leveret._base.errors import Waiting
+from leveret._base.step_threads import to_store_thread
 from leveret._jobs.steps_format import BEFORE_UNDO, STEP
 from leveret._workflows.asyncio_support.branches import are_others_alive, here, is_raced, left_behind
 from leveret._workflows.asyncio_support.divergence import Divergence, with_scopes
@@ -17,7 +18,7 @@ from leveret._workflows.asyncio_support.postponing import (
     postponing_timeouts,
 )
 from leveret._workflows.asyncio_support.replay_order import LAST, ReplayOrder
-from leveret._workflows.asyncio_support.running_steps import INTERRUPTIONS, RunningSteps, to_store_thread
+from leveret._workflows.asyncio_support.running_steps import INTERRUPTIONS, RunningSteps
 from leveret._workflows.asyncio_support.timeouts import Timeouts
 from leveret._workflows.asyncio_support.timers import timers_around
 from leveret._workflows.replay.calls import Call, inside_step

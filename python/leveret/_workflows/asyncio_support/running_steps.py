@@ -1,19 +1,16 @@
-"""The threads in which coroutines run what blocks, and the running steps. A retry or an undo must not overtake them."""
+"""The running steps. A retry or an undo must not overtake them."""
 
 from __future__ import annotations
 
 import asyncio
-import os
-import sys
 import time
 from concurrent import futures
 from concurrent.futures import Future
 from contextlib import contextmanager
-from contextvars import copy_context
-from functools import cache
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from leveret._base.errors import JobCancelled, SoftTimeLimit
+from leveret._base.step_threads import start_step
 from leveret._workflows.asyncio_support.timers import Timer, seconds_left, timers_around
 from leveret._workflows.waiting import is_wait
 
@@ -22,26 +19,13 @@ if TYPE_CHECKING:
 
     from leveret._workflows.replay.decision import Replay
 
-__all__ = ["INTERRUPTIONS", "RunningSteps", "to_store_thread"]
+__all__ = ["INTERRUPTIONS", "RunningSteps"]
 
 T = TypeVar("T")
 
 INTERRUPTIONS = (asyncio.CancelledError, SoftTimeLimit, JobCancelled, GeneratorExit)
 _MOST_THREADS = 32
 """For the plain functions of one job's steps. No job waits for those of another."""
-_STORE_THREADS = 64
-"""Further calls wait for one of them. An event loop's own are too few to share a round trip: six on two cores."""
-
-
-@cache
-def _executor(_process: int, threads: int, name: str) -> futures.Executor:
-    return futures.ThreadPoolExecutor(threads, name)
-
-
-async def to_store_thread(function: Callable[..., T], *args: Any) -> T:
-    """Do what `asyncio.to_thread` does, for a function that waits for the store."""
-    executor = _executor(os.getpid(), _STORE_THREADS, "leveret-store")
-    return await asyncio.get_running_loop().run_in_executor(executor, copy_context().run, lambda: function(*args))
 
 
 class RunningSteps:
@@ -72,7 +56,7 @@ class RunningSteps:
     async def in_thread(self, function: Callable[[], T]) -> T:
         """Call the function of the caller's step in a thread, which goes on if the caller is cancelled."""
         async with self._threads.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(_MOST_THREADS)):
-            thread = _executor(os.getpid(), sys.maxsize, "leveret-step").submit(copy_context().run, function)
+            thread = start_step(function)
             self._begun[thread] = timers_around()
             thread.add_done_callback(self._begun.pop)
             try:

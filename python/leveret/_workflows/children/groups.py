@@ -14,6 +14,7 @@ from leveret import _core
 from leveret._base.clock import now
 from leveret._base.errors import JobDead, JobFailed, NotFound, ResultMismatch, StorageFailed, TimedOut
 from leveret._base.job_ids import shown_id
+from leveret._base.step_threads import to_store_thread_or_here
 from leveret._jobs.job import Ended, Job
 from leveret._jobs.outcomes import Outcomes
 from leveret._jobs.result_chunks import ChunkReader, Row
@@ -376,7 +377,7 @@ class Later:
     async def __aiter__(self) -> AsyncIterator[Any]:
         """Wait for the children, and yield their values."""
         values = await self._values(iter)
-        while some := await self._group.steps.loop.to_store_thread(_take, values):
+        while some := await to_store_thread_or_here(_take, values):
             for value in some:
                 yield value
 

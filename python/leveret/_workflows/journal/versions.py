@@ -32,17 +32,14 @@ class Version:
     def __init__(self, run: Run) -> None:
         self.number: int = run.spec.policy.version
         """That of this worker's task, and after `accept` that of the job."""
-        self.refusal: Reject | RetryAfter | None = None
-        """Set if this run must not go on. It decides the outcome, whatever the handler makes of it."""
         self._run = run
         self._must_store = False
 
     def accept(self, found: Entries) -> Entries:
-        """Take the version from the job's entries, and return them. Raises `refusal` if the job is too new."""
+        """Take the version from the job's entries, and return them. Halts the run if the job is too new."""
         stored = int(found.values.get(VERSION, 1)) if found.values else self.number
         if stored > self.number:
-            self.refusal = self._too_new(stored)
-            raise self.refusal
+            raise self._run.halt(self._too_new(stored))
         self.number, self._must_store = stored, stored > 1 and not found.values
         return found
 
@@ -53,8 +50,7 @@ class Version:
             self._announce()
             earlier = run.client.keep_entry(run.gate, run.id, VERSION, b"%d" % self.number)
             if earlier is not None and int(earlier) != self.number:  # the job runs twice, and the other run was first
-                self.refusal = RetryAfter(0, charged=False)
-                raise self.refusal
+                raise run.halt(RetryAfter(0, charged=False))
             self._must_store = False
 
     def _announce(self) -> None:

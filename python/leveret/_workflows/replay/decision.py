@@ -85,8 +85,8 @@ class Replay:
 
     def check_going(self) -> None:
         """Raise if no call may begin any more."""
-        if self.journal.version.refusal is not None:
-            raise self.journal.version.refusal
+        if self.run.halted is not None:
+            raise self.run.halted
         self.run.check_going()
         if self.run.is_ending and inside_step.get() is None:
             raise asyncio.CancelledError

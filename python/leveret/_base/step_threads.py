@@ -1,0 +1,67 @@
+"""The threads in which the coroutines of workflows run what blocks."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import threading
+from concurrent import futures
+from contextvars import copy_context
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+__all__ = ["start_step", "to_store_thread", "to_store_thread_or_here"]
+
+T = TypeVar("T")
+
+_STORE_THREADS = 64
+"""Further calls wait for one of them. An event loop's own are too few to share a round trip: six on two cores."""
+
+
+@cache
+def _executor(_process: int, threads: int, name: str) -> futures.Executor:
+    return futures.ThreadPoolExecutor(threads, name)
+
+
+def _submit(threads: int, name: str, function: Callable[[], T]) -> futures.Future[T]:
+    """Call a function in a thread. If this raises, the function never runs.
+
+    An executor that cannot start a thread keeps the call, and its next free thread would make it.
+    """
+    context, deciding, is_accepted = copy_context(), threading.Lock(), False
+
+    def run() -> Any:
+        with deciding:
+            return context.run(function) if is_accepted else None
+
+    with deciding:
+        future = _executor(os.getpid(), threads, name).submit(run)
+        is_accepted = True
+    return future
+
+
+def start_step(function: Callable[[], T]) -> futures.Future[T]:
+    """Call the plain function of a step in a thread, with the caller's context variables."""
+    return _submit(sys.maxsize, "leveret-step", function)
+
+
+def _start_at_store(function: Callable[..., T], *args: Any) -> asyncio.Future[T]:
+    return asyncio.wrap_future(_submit(_STORE_THREADS, "leveret-store", partial(function, *args)))
+
+
+async def to_store_thread(function: Callable[..., T], *args: Any) -> T:
+    """Do what `asyncio.to_thread` does, for a function that waits for the store."""
+    return await _start_at_store(function, *args)
+
+
+async def to_store_thread_or_here(function: Callable[..., T], *args: Any) -> T:
+    """Do the same, but block the event loop if there is no thread. A step that has run must not lose its result."""
+    try:
+        started = [_start_at_store(function, *args)]
+    except RuntimeError:
+        return function(*args)
+    return await started.pop()  # in a variable, its exception would keep this frame in a circle
