@@ -16,6 +16,7 @@ src/message/gates.hpp lists the gates. That of a job's steps has these entries, 
 | `ended N NAME` | `timed_out`: whether children were unfinished when a run first found that deadline passed |
 | `version` | a number: the task's version when the job stored its first entry. Left out for 1 |
 | `returned …` | `until`: when workers with a lower version stop returning the job, see `Version` |
+| `again …` | empty: counts the runs that have begun again because they loaded a stored value's class late |
 | `woken NAME` | empty: an operator has ended this sleep |
 | `catches`, `undoes` | empty: the job catches its cancellation, and has begun its undo |
 | `passed NAME` | empty: such a job has got past this sleep, or past a wait for children: `NAME⇥wait N` |
@@ -48,6 +49,7 @@ REFUSED = "refused "
 RESULT = "result "
 WOKEN = "woken "
 RETURNED = "returned "
+AGAIN = "again "
 CATCHES = "catches"
 UNDOES = "undoes"
 PASSED = "passed "
@@ -86,6 +88,8 @@ class Step(msgspec.Struct, omit_defaults=True):
     """What a function has returned or a job was told, as JSON."""
     value_type: Any = None
     """The Python type of `result` if JSON does not have it, as for the result of a job."""
+    overrides: dict[str, dict[str, str]] | None = None
+    """What the classes in `result` define themselves: see leveret._types.overrides."""
     sent: bool = False
     """Whether `result` describes jobs that a function has sent and returned."""
     timed_out: bool = False

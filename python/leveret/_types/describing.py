@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from leveret import _core
-from leveret._types import arrays, objects
+from leveret._types import arrays, objects, substitutes
 from leveret._types.class_names import find_class, find_subclass, is_findable, name_of, unfound
 from leveret._types.decoding import mismatch
 from leveret._types.encoding import as_read, spelled, spelled_type, to_builtins
@@ -218,6 +218,8 @@ class _Walk:
     def type_of(self, value: Any, form: Any, shape: Shape) -> Any:  # noqa: PLR0911 - one for each kind
         """Return the type of a value in its JSON form. None if JSON and the annotation are enough."""
         kind = class_of(value)
+        if issubclass(kind, substitutes.Substitute) and (kept := substitutes.kept_type(value, form, shape)):
+            return kept
         if shape.is_open:
             if kind in ARRAYS and PLAIN.issuperset(map(type, value)):
                 return NAMES.get(kind)
@@ -458,7 +460,7 @@ class _State:
         is_field = name in self._keys or (self._is_model and name in self._parts)
         key = self._keys.get(name, name) if is_field else None
         agrees = name in self.there and is_same(value, self.there[name], remade=key not in self._parts)
-        if agrees and not self._may_differ(key, value):
+        if agrees and not (self._may_differ(key, value) or substitutes.has_substitute(value)):
             return
         if agrees and not is_field and name.startswith("_") and is_same(value, self._elsewhere.get(name, _MISSING)):
             return  # a worker makes its own, and it may be a secret from the settings
@@ -497,7 +499,7 @@ class _State:
                     return
                 if self._walk.annotated and not self._is_model and is_same(self.there.get(name, _MISSING), rebuilt):
                     return  # the field's annotation converts it
-            if name in self.there and is_same(value, self.there[name]):
+            if name in self.there and is_same(value, self.there[name]) and not substitutes.has_substitute(value):
                 return
         self.more[name] = self._whole(value, shape)
 

@@ -21,6 +21,7 @@ from leveret._types.objects import (
     origin_of,
     stand_in_of,
 )
+from leveret._types.substitutes import Substitute
 
 _SCALARS = {str, int, bool, type(None)}
 _NUMBERS = {int, float, decimal.Decimal}
@@ -86,7 +87,7 @@ def _same(sent: Any, arrived: Any, how: _How) -> bool:  # noqa: C901, PLR0911 - 
     other = class_of(arrived)
     if kind is other and kind in _SCALARS:
         return bool(sent == arrived)
-    if sent is arrived:
+    if sent is arrived or (kind is not other and issubclass(kind, Substitute) and sent == arrived):
         return True
     if is_numpy(kind) and is_numpy(other):
         return _same_arrays(sent, arrived, how)

@@ -12,10 +12,11 @@ from typing import Any
 
 import msgspec
 
-from leveret._types.class_names import find_class, name_of
+from leveret._types.class_names import name_of
 from leveret._types.decoding import decode_hook
 from leveret._types.encoding import TEXT_MODULES, is_text, unescaped
 from leveret._types.objects import Real, class_of, time_class
+from leveret._types.substitutes import Substitute, kept_type, stored_class, substitute
 
 NAMES: dict[type, str] = {
     Real.date: "date",
@@ -55,6 +56,8 @@ def leaf_type(value: Any) -> Any:
     kind = class_of(value)
     if issubclass(kind, enum.Enum):
         return ["enum", name_of(kind)]
+    if issubclass(kind, Substitute):
+        return kept_type(value)
     kind = time_class(kind) or kind
     if kind is Real.datetime or kind is dt.time:
         zone = getattr(value.tzinfo, "key", None)  # of a ZoneInfo
@@ -83,8 +86,10 @@ def built(own: Any, form: Any) -> Any:
             return value.replace(fold=1)
         return value if detail is None else _in_zone(value, detail)
     if name == "enum":
-        kind = find_class(detail)
-        return form if kind is None else decode_hook(kind, form)
+        kind = stored_class(detail)
+        return (
+            substitute(form, form, {"is": own}, lambda: built(own, form)) if kind is None else decode_hook(kind, form)
+        )
     raise ValueError(f"it is of type {name!r}, which this worker does not know; use a newer one")
 
 

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from leveret._types import arrays
-from leveret._types.class_names import find_class, find_subclass
+from leveret._types.class_names import find_subclass
 from leveret._types.decoding import decode_hook, model_options
 from leveret._types.encoding import SPELLED
 from leveret._types.equality import is_same
@@ -21,6 +21,7 @@ from leveret._types.leaves import built
 from leveret._types.objects import (
     MOST_CLASSES,
     attributes,
+    class_of,
     fields,
     is_model,
     new_tuple,
@@ -31,6 +32,7 @@ from leveret._types.objects import (
 )
 from leveret._types.packed import as_lists, has_packed, is_packed, with_numbers
 from leveret._types.shapes import ARRAYS, NOTHING, OPEN, Shape, shape_of, shape_of_class
+from leveret._types.substitutes import on_plain_data, stored_class, substitute
 
 _log = logging.getLogger("leveret.worker")
 
@@ -49,12 +51,15 @@ def parse(types: bytes) -> dict[str, dict[str, Any]]:
 
 def read(data: bytes, kind: Any, decode: Any) -> Any:
     """Read an argument from JSON. `decode` is the method of the annotation's decoder, for values without a type."""
+    token = on_plain_data.set(_warn_of_missing)
     try:
         return restore(msgspec.json.decode(data), kind, _shape_of_decoder(decode.__self__))
     except Exception:
         if as_object(kind).get("is") != SPELLED:
             decode(data)  # if the JSON does not fit the annotation, this error has the path
         raise
+    finally:
+        on_plain_data.reset(token)
 
 
 def read_packed(data: bytes, decode: Any) -> Any:
@@ -135,7 +140,9 @@ def _member(form: Any, said: dict[str, Any], shape: Shape) -> Shape | None:
     found: list[Shape] = []
     with suppress(Exception):  # this program does not know the type
         if said.get("is") is not None or "dtype" in said:
-            found = shape.admitting(_class_of(said, shape) or type(restore(form, _without_parts(said), OPEN)))
+            is_named = "dtype" not in said and said["is"][0] in {"class", "enum"}
+            kind = _class_of(said, shape) or class_of(form if is_named else restore(form, _without_parts(said), OPEN))
+            found = shape.admitting(kind)
     if not found or found[0].container:
         found = shape.admitting(type(shape.read(form)))
     return found[0] if found and not (found[0].container and found[1:]) else None
@@ -147,7 +154,7 @@ def _class_of(said: dict[str, Any], shape: Shape) -> Any:
     if not issubclass(type(own), list) or own[0] not in {"class", "enum"}:
         return None
     bases = [origin_of(each.kind) for each in shape.members if each.has_fields]
-    return find_class(own[1]) or next((found for each in bases if (found := find_subclass(each, own[1]))), None)
+    return stored_class(own[1]) or next((found for each in bases if (found := find_subclass(each, own[1]))), None)
 
 
 def _of_own_type(form: Any, said: dict[str, Any], shape: Shape, kind: Any) -> Any:
@@ -159,10 +166,12 @@ def _of_own_type(form: Any, said: dict[str, Any], shape: Shape, kind: Any) -> An
         shape = shape if shape.kind is kind else shape_of_class(kind)
         return _object(form, said, shape) if shape.has_fields else decode_hook(kind, form)
     value = _elements(form, said, shape)
-    return value if own is None or own[0] == "class" else built(own, value)
+    if own is not None and own[0] == "class":
+        return substitute(value, form, said, lambda: restore(form, said, shape))
+    return value if own is None else built(own, value)
 
 
-def _as_member(form: Any, said: dict[str, Any], member: Shape) -> Any:
+def _as_member(form: Any, said: dict[str, Any], member: Shape) -> Any:  # noqa: PLR0911 - one for each kind
     """Return a value for an annotation that is not a union. If the value's own type differs, the annotation counts."""
     if member.container is not None and not member.is_closed:
         return _container(form, said, member)
@@ -175,8 +184,9 @@ def _as_member(form: Any, said: dict[str, Any], member: Shape) -> Any:
     if kind is None and (member.has_fields or ("state" in said and own is None)):
         if own is not None and own[0] == "class" and own[1] != member.name:
             _warn_of_missing(own[1], member.name)
+            return substitute(_object(form, said, member), form, said, lambda: restore(form, said, member))
         return _object(form, said, member)
-    if kind is None and (own is not None or "dtype" in said):
+    if kind is None and ((own is not None and own[0] not in {"class", "enum"}) or "dtype" in said):
         is_array = "dtype" in said and arrays.is_numpy(member.kind)
         with suppress(Exception):  # the annotation may accept the JSON all the same
             value = _of_own_type(form, said if is_array else _without_parts(said), OPEN, None)

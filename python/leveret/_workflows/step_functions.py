@@ -83,7 +83,7 @@ def _finish(steps: Steps, name: str, value: Any, codec: Codec, began: int) -> An
         data = _write_sent(value)
         return _value(steps, name, steps.put_step("step", name, took + data[1:]) or read_step(data), codec)
     try:
-        data, back = codec.write(value)
+        data, back = steps.journal.classes.write(name, value, codec)
     except (TypeError, ValueError) as error:
         kind = TypeError if isinstance(error, TypeError) else ValueError
         refusal = steps.run.refusal("step", name, f"its result cannot be kept: {error}", kind)
@@ -100,6 +100,7 @@ def step(steps: Steps, name: str, function: Callable[..., Any], args: tuple[Any,
     codec = _codec(steps, name, function)
     if stored is not None:
         return _value(steps, name, stored, codec)
+    steps.journal.classes.before_step(name, function, args, kwargs)
     began = now()
     with steps.loop.running.one():
         with steps.inside(name):
@@ -121,6 +122,7 @@ async def step_async(
         return await steps.loop.to_store_thread(_value, steps, name, stored, codec)
     if stored is not None:
         return _value(steps, name, stored, codec)
+    steps.journal.classes.before_step(name, function, args, kwargs)
     began = now()
 
     def in_thread() -> tuple[bool, Any]:

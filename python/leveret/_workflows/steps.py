@@ -8,13 +8,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from leveret._base.blocking import warn_of_blocking
-from leveret._base.errors import BrokerUnavailable, PublishUnknown, RetryAfter, Waiting
+from leveret._base.errors import BrokerUnavailable, Error, PublishUnknown, RetryAfter, Waiting
 from leveret._base.worker_failures import is_worker_failure, returning
 from leveret._jobs.steps_format import STEP
 from leveret._workflows.asyncio_support.interface import AsyncioSupport
 from leveret._workflows.journal.journal import Journal
 from leveret._workflows.replay.calls import inside_step
 from leveret._workflows.replay.decision import Replay
+from leveret._workflows.replay.other_ways import check_end
 from leveret._workflows.run import Run
 from leveret._workflows.waiting import leaves
 
@@ -162,6 +163,7 @@ class Steps:
             yield
         except BaseException as error:
             self.journal.add_steps(-1)
+            self.journal.classes.check_failure(name, error)
             if (isinstance(error, _OUTAGES) or self.run.never_twice) and error not in self.outages:
                 self._of_functions.append(error)
             raise
@@ -180,6 +182,12 @@ class Steps:
         if self.run.wait is not None:
             return self.run.swallowed_wait()
         error = self.run.halted or self.replay.undos.skipped() or self.catch.swallowed()
+        if error is None and self.journal.classes.found:
+            try:
+                with self.recording_outage():
+                    error = check_end(self.replay.failures, self.journal)
+            except Error as failed:
+                error = failed
         if (error := error or self.loop.missed_timeout()) is None:
             self.close()
         return error

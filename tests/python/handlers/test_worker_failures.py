@@ -12,7 +12,7 @@ SHOP = """
 import asyncio, logging, os, threading, leveret
 app = leveret.App("sqlite:///jobs.db")
 began, free, failed = threading.Event(), threading.Event(), threading.Event()
-logging.getLogger("leveret.worker").addFilter(lambda record: failed.set())
+logging.getLogger("leveret.worker").addFilter(lambda record: "cannot run a job" in record.msg and failed.set())
 
 def say(text):
     os.write(1, text.encode() + b" ")
@@ -62,11 +62,13 @@ def limited():
 
 @task
 def own_thread():
-    threading.Thread(target=int).start()
+    try:
+        threading.Thread(target=int).start()
+    finally:
+        failed.set()
 
 @app.task(max_retries=0, max_crashes=1)
 async def never_twice():
-    failed.set()
     await pay_in_thread()
 """
 
@@ -83,7 +85,8 @@ def during_the_exit():
     if not began.is_set():
         {task}.options(id="it").send()
     free.set()
-    failed.wait()
+    while not failed.wait(0.05) and app.job("it").state() not in ("dead", "succeeded"):
+        pass
     worker.stop()
 
 threading.Thread(target=during_the_exit).start()
@@ -108,7 +111,9 @@ def printed(folder, program):
     ("task", "end"), [("plain_step", "paid"), ("running_step", "paid"), ("no_step", "paid"), ("never_twice", "dead")]
 )
 def test_a_program_that_exits_leaves_its_jobs_to_the_next_worker(tmp_path, task, end):
-    assert printed(tmp_path, EXITS.format(task=task)) + printed(tmp_path, "free.set()\nwith app.worker():" + END) == [end]
+    assert printed(tmp_path, EXITS.format(task=task)) + printed(tmp_path, "free.set()\nwith app.worker():" + END) == [
+        end
+    ]
 
 
 @pytest.mark.parametrize(
@@ -119,6 +124,7 @@ def test_a_job_for_which_leveret_cannot_start_a_thread_runs_once_later(tmp_path,
 with app.worker():
     allow_threads({task} is second_step)
     {task}.options(id="it").send()
-    failed.wait()
+    while not failed.wait(0.05) and app.job("it").state() not in ("dead", "succeeded"):
+        pass
     allow_threads(True)"""
     assert printed(tmp_path, program + END) == [end]

@@ -214,7 +214,7 @@ class Group:
     def result(self, timeout: Timeout) -> Any:
         """Return the result of the only child, and record how later runs get it without any of this."""
         value = next(self.results(timeout))
-        if self._copy and self._few is not None and len(self._few) == 1:
+        if self._copy and self._few is not None and len(self._few) == 1 and not self.steps.journal.classes.found:
             reader = self._reader(self._few[0].task)[1]
             self.steps.journal.entries.calls[self.name] = reader.parser(self._copy, self._copy.index(b"\n") + 1)
         return value
@@ -351,7 +351,8 @@ class Group:
             if outcomes is None or outcomes.messages[0][0] != root:
                 outcomes = Outcomes(connection, client, task, queue, returns, [(root, line)], wanted=True, stored=True)
             rows: dict[int, Row[Any]] = {}
-            reader.read(text, line, rows)
+            with self.steps.journal.classes.reading(self.name) if b'"value_type"' in text else nullcontext():
+                reader.read(text, line, rows)
             if not failed and text.count(b"{") > 1:  # its result has an object
                 codec_of(returns).name_dropped(read_step(text), rows[line].result)
             yield outcomes, line, rows[line]

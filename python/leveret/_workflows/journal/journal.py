@@ -13,6 +13,7 @@ from leveret._base.blocking import new_lock
 from leveret._base.errors import ResultMismatch, Unsupported
 from leveret._jobs.steps_format import STEP, UNTIL, read_step
 from leveret._workflows.journal.entries import BYTES, Entries
+from leveret._workflows.journal.missing_classes import MissingClasses
 from leveret._workflows.journal.versions import Version
 from leveret._workflows.waiting import final
 
@@ -33,6 +34,7 @@ class Journal:
 
     def __init__(self, run: Run) -> None:
         self.version = Version(run)
+        self.classes = MissingClasses(run)
         self.loaded: Entries | None = None
         """`entries`, if they have been read."""
         self.copies: dict[str, bytes] = {}
@@ -105,7 +107,10 @@ class Journal:
     def value(self, kind: Kind, name: str, stored: Step, codec: Codec) -> Any:
         """Return the result of a step. Raises ResultMismatch if it does not have the codec's type."""
         try:
-            return codec.read(stored)
+            if stored.value_type is None:
+                return codec.read(stored)
+            with self.classes.reading(name, stored.overrides, converts=kind == "receive"):
+                return codec.read(stored)
         except TypeError as error:
             raise self._run.refusal(kind, name, f"what is kept has another type: {error}", ResultMismatch) from None
 

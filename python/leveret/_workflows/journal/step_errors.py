@@ -30,10 +30,17 @@ import msgspec
 from leveret._base.errors import ordinary
 from leveret._jobs.step_values import codec_of
 from leveret._jobs.steps_format import Step
+from leveret._types.overrides import overrides_of
+from leveret._types.substitutes import frame_at, reader
+from leveret._workflows.journal.error_substitutes import GAP, is_substitute, substitute_class, with_colon
 from leveret._workflows.waiting import final
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+    from leveret._types.overrides import Overrides
+    from leveret._types.substitutes import Gap
+    from leveret._workflows.journal.missing_classes import MissingClasses
 
 __all__ = ["StoredError", "lost_class", "read_entry", "read_error", "with_error"]
 
@@ -116,6 +123,7 @@ class _Writer:
 
     def __init__(self) -> None:
         self._room = _ROOM
+        self.overrides: Overrides = {}
 
     def _fits(self, value: Any) -> bool:
         with suppress(TypeError, ValueError):
@@ -134,6 +142,8 @@ class _Writer:
                 args = (str(error)[:1000].encode(errors="replace").decode(),)
         names = [_name_of(kind) for kind in type(error).__mro__]
         self._room -= len(repr(names)) + 100
+        if overrides := overrides_of(error.__class__):
+            self.overrides[with_colon(names[0])] = overrides
         parts = self._parts(_attributes(error), depth, _OF_REQUESTS)
         plain = {name: parts.pop(name)[1] for name, part in list(parts.items()) if part[0] == "plain"}
         if error.__cause__ is not None and depth < _DEEPEST:
@@ -195,9 +205,10 @@ def _frames(error: BaseException) -> str:
 
 def with_error(facts: StoredError, error: BaseException) -> StoredError:
     """Return the entry of an exception."""
-    entry = read_entry(codec_of(Any).write(_Writer().error(error))[0])
-    frames = facts.frames or _frames(error)
-    return msgspec.structs.replace(facts, kind="step", result=entry.result, value_type=entry.value_type, frames=frames)
+    writer = _Writer()
+    entry = read_entry(codec_of(Any).write(writer.error(error))[0])
+    facts = msgspec.structs.replace(facts, overrides=writer.overrides or None, frames=facts.frames or _frames(error))
+    return msgspec.structs.replace(facts, kind="step", result=entry.result, value_type=entry.value_type)
 
 
 def _subclasses(kind: type) -> Iterator[type]:
@@ -213,10 +224,22 @@ def _classes(names: list[str], base: type) -> Iterator[Any]:
         module, _, last = name.rpartition(".")
         found = getattr(sys.modules.get(module), "__dict__", {}).get(last)
         if not (isinstance(found, type) and issubclass(found, base)):  # it may be inside a class or a function
-            named = [each for each in _subclasses(base) if _name_of(each) == name]
+            named = [each for each in _subclasses(base) if _name_of(each) == name and not is_substitute(each)]
             yield from named[-1:]
         else:
             yield found
+
+
+def _gap(name: str, base: type, *, is_unusable: bool = False) -> Gap | None:
+    """Tell the run that reads if it lacks a class, or has it and cannot make an object of it."""
+
+    def find() -> Any:
+        return None if is_unusable else next(_classes([name], base), None)
+
+    if (run := reader.get()) is None or find():
+        return None
+    run.resolve_imports()
+    return None if find() else run.gap(with_colon(name), find, has_identity=base is BaseException)
 
 
 class _Lost:
@@ -265,6 +288,7 @@ class _Remains(_Lost):
         super().__init__(step, path)
         self._leveret_part = deepcopy(part)  # reading changes it
         _, names, attributes, items, self._leveret_truth = part
+        self._leveret_gap = _gap(names[0], object)
         self._leveret_kind: Any = next(_classes(names, object), cast("Any", object))
         self._leveret_values = {name: _read(each, step, f"{path}.{name}") for name, each in attributes.items()}
         self._leveret_items = {key: _read(each, step, f"{path}[{key!r}]") for key, each in items.items()}
@@ -278,6 +302,8 @@ class _Remains(_Lost):
                 raise self._refusal(f".{name}")
             return value
         found = inspect.getattr_static(self._leveret_kind, name, _LOST)
+        if found is _LOST and self._leveret_gap is not None and not hasattr(self._leveret_kind, "__getattr__"):
+            raise self._leveret_gap.lacks(name, frame_at(1))
         if found is vars(dict).get(name):
             return getattr(self._leveret_items, name)
         with suppress(AttributeError, TypeError):
@@ -291,6 +317,8 @@ class _Remains(_Lost):
             return self._leveret_items[key]
         with suppress(AttributeError, TypeError):
             return self._leveret_kind.__getitem__(self, key)
+        if self._leveret_gap is not None:
+            raise self._leveret_gap.stop(f"[{key!r}]")
         return super().__getitem__(key)
 
     def __iter__(self) -> Iterator[Any]:
@@ -344,11 +372,15 @@ def _error(result: list[Any], step: str) -> BaseException:
     if members := parts.pop(_MEMBERS, None):
         args = (args[0], [_error(each, step) for each in members])
     attributes |= {name: _read(part, step, name.lstrip("_")) for name, part in parts.items()}
+    gap = _gap(names[0], BaseException)
     for found in _classes(names, BaseException):
         kind = ordinary(found) if "builtins.Exception" in names else found
+        if gap is not None:
+            with suppress(Exception):  # the base refuses subclasses
+                kind = substitute_class(gap.name, kind)
         with suppress(Exception):
             findings = attributes.pop(_FINDINGS, None)
-            error: BaseException = _validation_error(kind, *findings) if findings else _new(kind, args)
+            error: BaseException = _validation_error(kind, *findings) if findings and not gap else _new(kind, args)
             error.args = tuple(args)
             for name, value in attributes.items():
                 slot = getattr(kind, name, None)
@@ -357,16 +389,21 @@ def _error(result: list[Any], step: str) -> BaseException:
                         slot.__set__(error, value)
                 else:
                     vars(error)[name] = value
+            if is_substitute(kind):
+                object.__setattr__(error, GAP, gap)
             return error
+        gap = gap or _gap(names[0], BaseException, is_unusable=True)
     return Exception(*args)
 
 
-def read_error(stored: Step, step: str) -> BaseException:
-    """Return an exception of the stored class, or of its nearest base that this process can make."""
-    return _error(codec_of(Any).read(stored), step)
+def read_error(stored: Step, step: str, classes: MissingClasses) -> BaseException:
+    """Return an exception of the stored class, or a substitute of its nearest base that this process can make."""
+    with classes.reading(step, stored.overrides):
+        return _error(codec_of(Any).read(stored), step)
 
 
 def lost_class(error: BaseException, stored: Step) -> str:
     """Return the name of the stored class if `read_error` has made only a base, which the handler may not catch."""
     name: str = msgspec.json.decode(stored.result)[0][0]
-    return "" if type(error) in _classes([name], BaseException) or _name_of(type(error)) == name else name
+    is_same = type(error) in _classes([name], BaseException) or _name_of(type(error)) == name
+    return "" if is_same and not is_substitute(type(error)) else with_colon(name)

@@ -5,6 +5,7 @@ Plain and async calls go through `admit`, `decide` and `begin`, in that order. T
 | if | the call | in |
 | --- | --- | --- |
 | the run is over, or has used the name for a call that has not failed | raises | `admit` |
+| it is new, and a substitute for a missing class may have led to it | ends the run | `decide` |
 | it is new, and a timeout has taken only one of two runs another way | raises RuntimeError; is retried | `decide` |
 | it is new, and an exception outside the steps has led an earlier run to an undo | raises that exception | `decide` |
 | it has failed in an earlier run, which went on to another call | raises the stored error | `decide` |
@@ -32,6 +33,7 @@ from leveret._workflows.journal.step_errors import read_error
 from leveret._workflows.replay.calls import inside_step
 from leveret._workflows.replay.catching import Catch
 from leveret._workflows.replay.failures import Failures
+from leveret._workflows.replay.other_ways import check_call
 from leveret._workflows.replay.undos import Undos
 from leveret._workflows.run import DOING
 from leveret._workflows.waiting import final
@@ -77,7 +79,7 @@ class Replay:
         self.journal = journal
         self.catch = Catch(run, journal)
         self.failures = Failures(run, journal, self.catch)
-        self.undos = Undos(self.failures)
+        self.undos = Undos(self.failures, journal.classes)
         self.caught: set[str] = set()
         """The gates of children whose failure the handler has got as an exception."""
         self._seems_last = False
@@ -113,13 +115,15 @@ class Replay:
             why = f'this run has used that name already; give each step its own, such as f"{name} {{n}}"'
             raise run.refusal(kind, name, why)
 
-    async def decide(self, call: Call, loop: _EventLoop) -> Callable[[], BaseException] | None:
+    async def decide(self, call: Call, loop: _EventLoop) -> Callable[[], BaseException] | None:  # noqa: C901 - the table
         """Return what makes the stored error that a call raises, or None if the call goes on to `begin`.
 
         For a plain call, it never suspends. It does not raise that error, because a coroutine cannot raise a
         StopIteration.
         """
         journal, failures = self.journal, self.failures
+        if journal.classes.found:
+            await loop.at_store(call, check_call, failures, journal, call)
         # Store what has led to the call, before the call has any effect.
         if self.catch.must_announce:
             await loop.at_store(call, self.catch.announce)
@@ -152,7 +156,7 @@ class Replay:
     def _repeat(self, error: StoredError, name: str) -> BaseException:
         if error.was_last and not self.run.job.last_attempt:  # the handler may have chosen its way by that
             self._seems_last = self.run.job.last_attempt = True
-        return read_error(error, name)
+        return read_error(error, name, self.journal.classes)
 
     def begin(self, kind: Kind, name: str, *, for_result: bool = False) -> Step | None:
         """Return the step of this name if it is stored. Otherwise reserve its quota: the caller runs and stores it.

@@ -24,7 +24,7 @@ from leveret._workflows.journal.entries import lazy_property
 from leveret._workflows.journal.step_errors import StoredError, lost_class, read_entry, with_error
 from leveret._workflows.replay.calls import is_older_sibling, is_within, tick
 from leveret._workflows.run import Mistake, Run
-from leveret._workflows.waiting import final, leaves
+from leveret._workflows.waiting import leaves
 
 if TYPE_CHECKING:
     from leveret._workflows.journal.journal import Journal
@@ -280,14 +280,17 @@ class Failures:
     def _check_class(self, failure: _Failure, call: Call) -> None:
         """Raise if a base of the stored class has led the handler to a call that the class itself did not."""
         is_other = failure.lost_class and not failure.hold and failure.facts.then not in {"", call.name}
-        if is_other and self._journal.read(call.key) is None:
-            raise final(
-                RuntimeError(
-                    f'cannot go on to "{call.name}": "{failure.call.name}" has raised {failure.lost_class} in an '
-                    f'earlier run, which led to "{failure.facts.then}", and this process cannot make that exception; '
-                    "let the worker import the class under that name, and replay the job"
-                )
-            )
+        if (
+            is_other
+            and self._journal.read(call.key) is None
+            and (gap := self._journal.classes.found.get(failure.lost_class))
+        ):
+            raise gap.halt(f'it would go on to "{call.name}", where an earlier run went to "{failure.facts.then}"')
+
+    def substituted(self, *, only_followed: bool) -> list[tuple[str, str]]:
+        """Return the missing classes of raised failures, each with the step that followed in an earlier run."""
+        lost = (each for each in self._by_name.copy().values() if each.lost_class and (each.hold or not only_followed))
+        return [(each.lost_class, each.facts.then.partition("\t")[0]) for each in lost if each.facts.then]
 
     def _store(self, failure: _Failure, then: Call) -> None:
         name, hold = failure.call.name, _hold_of(then)
@@ -366,6 +369,8 @@ class Failures:
         raised = [each for each in raised if each.tick > last[id(each.error)]]
         if (lasting := next((each for each in raised if each.is_final), None)) and lasting.call.name:
             why = f'the job has gone on from the failure of "{lasting.call.name}", which each run would get again'
+            if gap := self._journal.classes.found.get(lasting.lost_class):
+                why += f". {gap.problem}"
             return lasting.facts.origin() + _not_retried(why)
         undone = set(map(id, self._undone))
         if any(id(each) in undone or id(_cancellation_in(each)) in undone for each in ends):

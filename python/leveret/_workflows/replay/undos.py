@@ -16,6 +16,7 @@ from leveret._workflows.replay.calls import is_within
 from leveret._workflows.waiting import final
 
 if TYPE_CHECKING:
+    from leveret._workflows.journal.missing_classes import MissingClasses
     from leveret._workflows.replay.calls import Branch, Call
     from leveret._workflows.replay.failures import Failures
 
@@ -25,7 +26,8 @@ __all__ = ["Undos"]
 class Undos:
     """Those of one run. It must see the calls in the handler's own threads, after the entries have been read."""
 
-    def __init__(self, failures: Failures) -> None:
+    def __init__(self, failures: Failures, classes: MissingClasses) -> None:
+        self._classes = classes
         self._failures = failures
         self._calls: dict[tuple[int, Branch], list[Call]] = {}
         """Those of each thread and task."""
@@ -88,7 +90,7 @@ class Undos:
 
     def error(self, entry: StoredError) -> BaseException:
         """Return the exception for what `meet` has returned."""
-        error = final(read_error(entry, entry.then))
+        error = final(read_error(entry, entry.then, self._classes))
         why = f'An earlier run has raised this outside a step, and has begun the undo "{entry.then}".'
         error.add_note(entry.origin() + why)
         self._raised.append(error)

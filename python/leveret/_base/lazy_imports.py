@@ -1,0 +1,28 @@
+"""`lazy import` of Python 3.15."""
+
+from __future__ import annotations
+
+import sys
+import types
+from contextlib import suppress
+from importlib import import_module
+from typing import Any
+
+__all__ = ["resolve_lazy_imports"]
+
+
+def resolve_lazy_imports(names: dict[str, Any]) -> None:
+    """Load all that a module with these globals imports lazily. An import that fails raises again where it is used."""
+    lazy = getattr(types, "LazyImportType", None)
+    if lazy is None:
+        return
+    for each in names.copy().values():
+        if type(each) is lazy:
+            with suppress(Exception):
+                each.resolve()
+    # `lazy import a.b` binds only `a`. The full name is in the module's code.
+    pending = {each for each in vars(sys)["lazy_modules"].copy() if "." in each and each.partition(".")[0] in names}
+    with suppress(Exception):  # the module has no file
+        for name in pending.intersection(names["__loader__"].get_code(names["__name__"]).co_names if pending else ()):
+            with suppress(Exception):
+                import_module(name)
