@@ -11,7 +11,7 @@ from leveret._base.errors import RetryAfter
 
 __all__ = ["is_worker_failure", "returning"]
 
-_EXITS = ("after interpreter shutdown", "at interpreter shutdown", "can't register atexit after shutdown")
+_SHUTDOWN = ("after shutdown", "interpreter shutdown")
 _NO_THREAD = "can't start new thread"
 _PAUSE = 1
 """Seconds after which a returned job is due again."""
@@ -28,13 +28,25 @@ def is_worker_failure(error: BaseException) -> bool:
     """
     if not (isinstance(error, RuntimeError) and error.args and isinstance(text := error.args[0], str)):
         return False
-    if not text.endswith((*_EXITS, _NO_THREAD)):
+    if not text.endswith((*_SHUTDOWN, _NO_THREAD)):
         return False
     modules = [str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_tb(error.__traceback__)]
     if not modules or modules[-1].startswith("leveret._workflows."):  # a stored failure, which each run would get
         return False
     callers = [package for each in modules if (package := each.partition(".")[0]) not in sys.stdlib_module_names]
-    return text != _NO_THREAD or callers[-1:] == ["leveret"]
+    return callers[-1:] == ["leveret"] if text == _NO_THREAD else _is_exiting()
+
+
+def _is_exiting() -> bool:
+    """Ask a new executor. One that was in use says the same as if the job had shut it down."""
+    try:
+        from concurrent.futures import ThreadPoolExecutor
+
+        with ThreadPoolExecutor(1) as executor:
+            executor.submit(int)
+    except RuntimeError:
+        return True
+    return False
 
 
 def returning(error: BaseException) -> RetryAfter:

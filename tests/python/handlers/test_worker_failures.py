@@ -61,6 +61,17 @@ def limited():
     say("paid")
 
 @task
+async def warm_up():
+    await order(asyncio.to_thread, int)
+
+@task
+def own_executor():
+    from concurrent.futures import ThreadPoolExecutor
+    with ThreadPoolExecutor() as executor:
+        pass
+    leveret.current_job().step("pay", executor.submit, int)
+
+@task
 def own_thread():
     try:
         threading.Thread(target=int).start()
@@ -73,9 +84,10 @@ async def never_twice():
 """
 
 EXITS = """
-from concurrent.futures import ThreadPoolExecutor
 worker = app.worker()
 worker.start()
+if {is_warm}:
+    warm_up.send().result()
 if {task} is running_step:
     {task}.options(id="it").send()
     began.wait()
@@ -110,10 +122,11 @@ def printed(folder, program):
 @pytest.mark.parametrize(
     ("task", "end"), [("plain_step", "paid"), ("running_step", "paid"), ("no_step", "paid"), ("never_twice", "dead")]
 )
-def test_a_program_that_exits_leaves_its_jobs_to_the_next_worker(tmp_path, task, end):
-    assert printed(tmp_path, EXITS.format(task=task)) + printed(tmp_path, "free.set()\nwith app.worker():" + END) == [
-        end
-    ]
+@pytest.mark.parametrize("is_warm", [False, True])
+def test_a_program_that_exits_leaves_its_jobs_to_the_next_worker(tmp_path, task, end, is_warm):
+    assert printed(tmp_path, EXITS.format(task=task, is_warm=is_warm)) + printed(
+        tmp_path, "free.set()\nwith app.worker():" + END
+    ) == [end]
 
 
 @pytest.mark.parametrize(
@@ -128,3 +141,7 @@ with app.worker():
         pass
     allow_threads(True)"""
     assert printed(tmp_path, program + END) == [end]
+
+
+def test_an_executor_that_the_job_has_shut_down_is_the_jobs_failure(tmp_path):
+    assert printed(tmp_path, 'own_executor.options(id="it").send()\nwith app.worker():' + END) == ["dead"]
