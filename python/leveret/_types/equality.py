@@ -87,7 +87,7 @@ def _same(sent: Any, arrived: Any, how: _How) -> bool:  # noqa: C901, PLR0911 - 
     other = class_of(arrived)
     if kind is other and kind in _SCALARS:
         return bool(sent == arrived)
-    if sent is arrived or (kind is not other and issubclass(kind, Substitute) and sent == arrived):
+    if sent is arrived or (issubclass(kind, Substitute) and sent == arrived):
         return True
     if is_numpy(kind) and is_numpy(other):
         return _same_arrays(sent, arrived, how)
