@@ -1,6 +1,7 @@
 #include "interrupts.hpp"
 
 #include <nanobind/stl/string.h>
+#include <nanobind/stl/vector.h>
 #include <pthread.h>
 
 #include <algorithm>
@@ -44,6 +45,17 @@ void withdraw_from(unsigned long ident) noexcept {
 #endif
 }
 
+/// The innermost frame of a thread, or None. No Python code runs here, so no other thread does.
+nb::object frame_of(unsigned long ident) {
+  const nb::handle current_frames = PySys_GetObject("_current_frames");  // documented, in spite of its name
+  const bool collects = PyGC_Disable() != 0;
+  const nb::object frames = nb::steal(PyObject_CallNoArgs(current_frames.ptr()));
+  if (collects) PyGC_Enable();
+  if (!frames.is_valid()) nb::raise_python_error();
+  PyObject* const frame = PyDict_GetItem(frames.ptr(), nb::int_(ident).ptr());
+  return frame == nullptr ? nb::none() : nb::borrow(frame);
+}
+
 }  // namespace
 
 /// All threads that run handlers. It has its own lock, because threads end without the interpreter's lock.
@@ -66,17 +78,18 @@ struct interrupts {
   }
 
   /// Returns the thread's identity, or None if the job does not run on a thread of this process.
-  static nb::object raise_in_job(const std::string& job, nb::handle error) {
-    interruptible_thread* const thread = running(job);
+  static nb::object thread_of_job(const std::string& job) {
+    const interruptible_thread* const thread = running(job);
     if (thread == nullptr) return nb::none();
-    if (!error.is_none()) thread->raise(error.ptr());
     return nb::int_(thread->ident_);
   }
-  static void raise_in_jobs(nb::handle error) {
+  static std::vector<std::string> jobs_on_threads() {
     const std::lock_guard<std::mutex> lock(all().mutex);
-    for (interruptible_thread* const each : all().threads) {
-      if (!each->job_.empty()) each->raise(error.ptr());
+    std::vector<std::string> jobs;
+    for (const interruptible_thread* each : all().threads) {
+      if (!each->job_.empty()) jobs.emplace_back(each->job_);
     }
+    return jobs;
   }
   static void raise_in_thread(unsigned long ident, nb::handle error) {
     interruptible_thread* const thread =
@@ -88,6 +101,12 @@ struct interrupts {
     } else {
       thread->raise(error.ptr());
     }
+  }
+  static bool raise_at(unsigned long ident, nb::handle frame, nb::handle error, const std::string& job) {
+    if (!frame_of(ident).is(frame)) return false;
+    if (!job.empty() && (running(job) == nullptr || running(job)->ident_ != ident)) return false;
+    raise_in_thread(ident, error);
+    return true;
   }
   /// Makes the thread that takes signals run Python code, which lets other threads have the interpreter's lock. Some C
   /// code, such as that of regular expressions, keeps the lock but checks for signals. Call it without the lock.
@@ -191,13 +210,15 @@ std::optional<std::string> stack_of_job(std::string_view job_id) {
 
 void init_interrupts(nb::module_& m) {
   m.attr("INTERRUPT_SIGNAL") = interrupt_signal();
-  m.def("raise_in_job", &interrupts::raise_in_job, nb::arg("job"), nb::arg("error").none(),
-        nb::sig("def raise_in_job(job: str, error: type[BaseException] | None) -> int | None"),
-        "Raises an exception in the thread that runs a job. Returns that thread's identity, or None if no thread runs "
-        "the job.");
-  m.def("raise_in_jobs", &interrupts::raise_in_jobs, nb::arg("error"),
-        nb::sig("def raise_in_jobs(error: type[BaseException]) -> None"),
-        "Raises an exception in each thread that runs a job.");
+  m.def("thread_of_job", &interrupts::thread_of_job, nb::arg("job"),
+        nb::sig("def thread_of_job(job: str) -> int | None"),
+        "Returns the identity of the thread that runs a job, or None if no thread runs it.");
+  m.def("jobs_on_threads", &interrupts::jobs_on_threads, "Returns the ids of the jobs that threads run now.");
+  m.def("frame_of", &frame_of, nb::arg("thread"), nb::sig("def frame_of(thread: int) -> typing.Any"),
+        "Returns the innermost frame of a thread, or None.");
+  m.def("raise_at", &interrupts::raise_at, nb::arg("thread"), nb::arg("frame").none(), nb::arg("error"), nb::arg("job"),
+        nb::sig("def raise_at(thread: int, frame: object, error: type[BaseException], job: str) -> bool"),
+        "Raises an exception in a thread if it is still in this frame, and in this job unless that is empty.");
   m.def("raise_in_thread", &interrupts::raise_in_thread, nb::arg("thread"), nb::arg("error").none(),
         nb::sig("def raise_in_thread(thread: int, error: type[BaseException] | None) -> None"),
         "Raises an exception in a thread. None withdraws an exception that has not been raised yet.");

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import inspect
+import logging
 import math
 import os
 import signal
@@ -20,6 +21,7 @@ from leveret._base.blocking import new_lock, original, start_thread
 from leveret._base.clock import monotonic
 from leveret._base.errors import JobCancelled, SoftTimeLimit, make_ordinary, ordinary
 from leveret._handlers.coroutines import cancel_coroutines
+from leveret._handlers.safe_points import ASK_AGAIN, interrupt, pause
 from leveret._tasks.current_job import current, current_job
 
 if TYPE_CHECKING:
@@ -29,6 +31,8 @@ options = {"interrupts": "catchable"}
 """What `leveret worker --interrupts` says for this process."""
 
 _MOST_PATIENCE = 10.0
+_OVERDUE = 10.0
+"""Seconds after its soft limit at which a job that still runs is logged."""
 _FIRST = ordinary(SoftTimeLimit)
 _get_ident = original("get_ident")
 
@@ -36,18 +40,45 @@ _get_ident = original("get_ident")
 class _Entry:
     """A running handler that has a time limit."""
 
-    __slots__ = ("deadline", "once", "patience", "raised", "taken", "thread")
+    __slots__ = (
+        "deadline",
+        "interrupted",
+        "job",
+        "once",
+        "overdue",
+        "patience",
+        "raised",
+        "seconds",
+        "taken",
+        "thread",
+    )
 
     def __init__(self, seconds: float, once: type[SoftTimeLimit] | None) -> None:
         self.once = once
         self.deadline = monotonic() + seconds
+        self.seconds = seconds
+        self.overdue = self.deadline + _OVERDUE
+        self.job = current.get(None) or _core.running_job()
+        self.interrupted = False
         self.patience = min(max(seconds, 1.0), _MOST_PATIENCE) if once is None else math.inf
         """Seconds until the next interruption if the handler continues."""
         self.thread = _get_ident()
         self.taken = False
-        """Whether the watching thread has interrupted the handler."""
+        """Whether the watching thread has tried to interrupt the handler."""
         self.raised = new_lock()
         """Held while the watching thread interrupts the handler."""
+
+    def warn(self) -> None:
+        """Log that the handler still runs."""
+        if self.job is not None:
+            logging.getLogger("leveret.worker").warning(
+                '"%s" still runs %g s after its soft limit of %g s: it has caught the interrupt, or waits in C code, '
+                "in logging or in an import; give its calls a timeout, or the task a hard_limit",
+                self.job.task,
+                _OVERDUE,
+                self.seconds,
+                extra={"event": "soft_limit_overrun", "job": self.job.id},
+            )
 
 
 class _Watch:
@@ -65,14 +96,14 @@ class _Watch:
         self._wakes_at = 0.0
         self._process = 0
         """The process in which the thread runs. After a fork, the child has no such thread."""
-        self._start = new_lock()
+        self._lock = new_lock()
 
     def enter(self, entry: _Entry) -> None:
         """Start to watch the calling thread."""
         if self._process != os.getpid():
             self._begin()
         self._running.add(entry)
-        if entry.deadline < self._wakes_at:
+        if min(entry.deadline, entry.overdue) < self._wakes_at:
             self._ring()
 
     def leave(self, entry: _Entry) -> None:
@@ -88,7 +119,7 @@ class _Watch:
             _core.raise_in_thread(entry.thread, None)
 
     def _begin(self) -> None:
-        with self._start:
+        with self._lock:
             if self._process == os.getpid():
                 return
             self._running = set()
@@ -114,7 +145,12 @@ class _Watch:
             for entry in running:
                 if entry.deadline <= now:
                     self._interrupt(entry)
-            self._wakes_at = min((entry.deadline for entry in running if entry.deadline > now), default=math.inf)
+                if entry.overdue <= now:
+                    entry.overdue = math.inf
+                    with contextlib.suppress(RuntimeError):  # no thread is left
+                        start_thread(entry.warn, "leveret-overdue")  # the handler may hang with the log's lock
+            times = (time for entry in running for time in (entry.deadline, entry.overdue) if time > now)
+            self._wakes_at = min(times, default=math.inf)
             self._bell.acquire(timeout=min(self._wakes_at - now, threading.TIMEOUT_MAX))
 
     def _interrupt(self, entry: _Entry) -> None:
@@ -123,18 +159,18 @@ class _Watch:
         `except Exception` catches only the first exception, because many handlers clean up in their own way there. A
         handler that still runs some time later probably took it for the error of a single page or row.
         """
-        again = entry.taken
         entry.taken = True
         entry.raised.acquire(blocking=False)
         try:
             self._running.remove(entry)
         except KeyError:
             return
-        if not again:
-            _core.raise_in_thread(entry.thread, entry.once or _FIRST)
-        elif not _is_ending(entry.thread, SoftTimeLimit):
-            _core.raise_in_thread(entry.thread, SoftTimeLimit)
-        entry.deadline = monotonic() + entry.patience
+        error = SoftTimeLimit if entry.interrupted else entry.once or _FIRST
+        if (entry.interrupted and _is_ending(entry.thread, SoftTimeLimit)) or interrupt(entry.thread, error):
+            entry.interrupted = True
+            entry.deadline = monotonic() + entry.patience
+        else:
+            entry.deadline = monotonic() + ASK_AGAIN
         self._running.add(entry)
         entry.raised.release()
 
@@ -168,7 +204,10 @@ def limited(
 
         async def call_async(*args: Any, **kwargs: Any) -> Any:
             timeout = asyncio.timeout(seconds)
+            entry = _Entry(seconds, None)
+            entry.deadline = math.inf  # it is watched only for the warning
             try:
+                _watch.enter(entry)
                 async with timeout:
                     return await function(*args, **kwargs)
             except TimeoutError as error:
@@ -177,6 +216,8 @@ def limited(
                 # The cancellation has passed through the handler's frames.
                 frames = (error.__context__ or error).__traceback__
                 raise _FIRST().with_traceback(frames and frames.tb_next) from None
+            finally:
+                _watch.leave(entry)
 
         return call_async
 
@@ -191,7 +232,7 @@ def limited(
         finally:
             try:
                 _watch.leave(entry)
-            except SoftTimeLimit:  # it was raised exactly there
+            except BaseException:  # an interrupt came exactly there, and the limit must not meet the next job
                 _watch.leave(entry)
                 raise
 
@@ -231,7 +272,7 @@ def cancel(job: str) -> None:
     Coroutines are cancelled where they await.
     """
     cancel_coroutines(lambda context: (running := context.get(current)) is not None and running.id == job)
-    if job not in _cancelling and _core.raise_in_job(job, None) is not None:
+    if job not in _cancelling and _core.thread_of_job(job) is not None:
         _cancelling.add(job)
         # A Python thread, because it may still wait when the interpreter ends.
         start_thread(partial(_insist, job), "leveret-cancel")
@@ -241,7 +282,9 @@ def cut_off() -> None:
     """Make all handlers clean up, because the grace period has ended. `except Exception` does not catch this."""
     cancel_coroutines(lambda _: True)
     if options["interrupts"] != "off":
-        _core.raise_in_jobs(SystemExit)
+        for job in _core.jobs_on_threads():
+            if (thread := _core.thread_of_job(job)) is not None and not interrupt(thread, SystemExit, job):
+                start_thread(partial(_raise_in_job, job, SystemExit), "leveret-cut-off")
 
 
 def clear_pending() -> None:
@@ -256,16 +299,20 @@ def clear_pending() -> None:
             pass
 
 
+def _raise_in_job(job: str, error: type[BaseException]) -> None:
+    """Interrupt a job's handler as soon as that is safe, unless it ends first."""
+    while (thread := _core.thread_of_job(job)) is not None and not interrupt(thread, error, job):
+        pause(ASK_AGAIN)
+
+
 def _insist(job: str) -> None:
-    never = new_lock()
-    never.acquire()
     try:
         error: type[BaseException] = _CancelledAgain if options["interrupts"] == "firm" else _Cancelled
-        while (thread := _core.raise_in_job(job, None)) is not None:
+        while (thread := _core.thread_of_job(job)) is not None:
             if error is _Cancelled or not _is_ending(thread, JobCancelled):
-                _core.raise_in_job(job, error)
+                _raise_in_job(job, error)
             error = _CancelledAgain
-            never.acquire(timeout=_AGAIN_AFTER)
+            pause(_AGAIN_AFTER)
     finally:
         _cancelling.discard(job)
 

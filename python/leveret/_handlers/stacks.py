@@ -60,9 +60,9 @@ def _with_callers(frame: FrameType | None) -> list[FrameType]:
 
 
 def _of_thread(job: str) -> list[FrameType]:
-    thread = _core.raise_in_job(job, None)
+    thread = _core.thread_of_job(job)
     frames = [] if thread is None else _with_callers(_threads().get(thread))
-    return frames if _core.raise_in_job(job, None) == thread else []  # the thread may be in its next job
+    return frames if _core.thread_of_job(job) == thread else []  # the thread may be in its next job
 
 
 def _of_task(task: asyncio.Task[Any], seen: set[object]) -> list[FrameType]:

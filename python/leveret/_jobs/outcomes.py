@@ -152,7 +152,7 @@ class Outcomes:
         watch = Watch(self, message, line)
         while not (watch.is_due() and (row := watch.look())):
             left = _SHARED_WAIT if deadline is None else min(deadline - monotonic(), _SHARED_WAIT)
-            with self.kept.changed:
+            with self.kept.lock:
                 row = self.kept.find(message, line)
                 part = self.kept.part(message)
                 if row is None or replayed:
@@ -175,7 +175,7 @@ class Outcomes:
             try:
                 chunks = self._take(message, left, monotonic() - began)
             finally:
-                with self.kept.changed:
+                with self.kept.lock:
                     part.taking = False
                     self.kept.changed.notify_all()
             self.kept.store(message, chunks)
@@ -213,11 +213,11 @@ class Outcomes:
         The store is asked too, because the outcome may still be on its way to this program.
         """
         self.kept.notice_fork()
-        with self.kept.changed:
+        with self.kept.lock:
             row = self.kept.find(message, line)
         if row is None:
             self._ask(message)
-            with self.kept.changed:
+            with self.kept.lock:
                 row = self.kept.find(message, line)
         if row is not None:
             row = self.latest(message, {line: row})[line]
@@ -228,7 +228,7 @@ class Outcomes:
         if self.connection.client().abilities().keeps_results:
             fetch(self.connection.client(), [(self, message)], None)
         elif self._is_pushed(message):
-            with self.kept.changed:  # a thread that waits for this message must get it itself
+            with self.kept.lock:  # a thread that waits for this message must get it itself
                 if self.kept.part(message).taking:
                     return
             fetch(self._client, [(self, message)], 0)
@@ -273,7 +273,7 @@ class Outcomes:
         """Return the lines whose outcomes have arrived, each with its outcome."""
         kept = self.kept
         kept.notice_fork()
-        with kept.changed:
+        with kept.lock:
             found = [(line, kept.find(message, line)) for line in lines]
         return [(line, row) for line, row in found if row is not None]
 
@@ -323,7 +323,7 @@ class Outcomes:
         import asyncio
 
         self.kept.notice_fork()
-        with self.kept.changed:
+        with self.kept.lock:
             row = self.kept.find(message, line) if line else None
             if row is not None:
                 return row
@@ -434,7 +434,7 @@ class Outcomes:
 
     def lacks(self, message: int) -> bool:
         """Return whether a message of one job has no outcome yet that the store may have."""
-        with self.kept.changed:
+        with self.kept.lock:
             return (
                 self.wanted and self._stored and self.messages[message][1] == 1 and not self.kept.part(message).chunks
             )
@@ -446,7 +446,7 @@ class Outcomes:
 
     def forget(self, message: int) -> None:
         """Drop a message's outcomes, because all were returned."""
-        with self.kept.changed:
+        with self.kept.lock:
             part = self.kept.parts.pop(message, None)
             if part is not None and part in self.kept.recent:
                 self.kept.recent.remove(part)

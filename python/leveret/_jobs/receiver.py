@@ -71,6 +71,7 @@ class Kept:
         "__weakref__",
         "changed",
         "given",
+        "lock",
         "made",
         "messages",
         "parts",
@@ -94,15 +95,18 @@ class Kept:
         """How many messages `recent` may have."""
         self.given: set[int] = set()
         """Messages whose outcomes were all returned."""
-        self.changed = threading.Condition()
-        """Protects all attributes. Notified when outcomes arrive."""
+        self.lock = threading.RLock()
+        """Protects all attributes. `with changed` would run Python code, in which an interrupt leaves it locked."""
+        self.changed = threading.Condition(self.lock)
+        """Notified when outcomes arrive."""
 
     def notice_fork(self) -> None:
         """After a fork, replace the lock, which another thread of the parent process may have held."""
         if self.pid == os.getpid():
             return
         self.pid = os.getpid()
-        self.changed = threading.Condition()
+        self.lock = threading.RLock()
+        self.changed = threading.Condition(self.lock)
         for part in self.parts.values():
             part.taking = False
             part.waiters = []
@@ -144,7 +148,7 @@ class Kept:
 
     def unknown(self, message: int, chunks: list[bytes]) -> list[bytes]:
         """Return the chunks of a message that have not arrived before."""
-        with self.changed:
+        with self.lock:
             known = self.part(message).chunks
             if chunks[: len(known)] == known:  # a replayed job may finish twice with equal chunks
                 return chunks[len(known) :]
@@ -155,7 +159,7 @@ class Kept:
         """Add chunks that arrived, and wake the threads and event loops that wait. Any thread may call this."""
         if not chunks:
             return
-        with self.changed:
+        with self.lock:
             self.part(message).chunks += chunks
             self.changed.notify_all()
             self._wake_waiters(message)
@@ -179,7 +183,7 @@ class Kept:
 
     def fail_waiters(self, message: int, error: Exception) -> None:
         """Raise an error in all coroutines that await outcomes of this message."""
-        with self.changed:
+        with self.lock:
             part = self.part(message)
             for _, loop, future in part.waiters:
                 _tell(loop, future, error)
@@ -187,7 +191,7 @@ class Kept:
 
     def awaited(self, message: int) -> bool:
         """Return whether a coroutine still awaits outcomes of this message."""
-        with self.changed:
+        with self.lock:
             part = self.part(message)
             part.waiters = [waiter for waiter in part.waiters if not waiter[2].done()]
             return bool(part.waiters)
