@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 import threading
+from contextlib import suppress
 from functools import wraps
 from typing import TYPE_CHECKING, Any
 
@@ -26,6 +27,7 @@ def give_way(handler: logging.Handler) -> None:
     """
     root = logging.getLogger()
     basic_config = logging.basicConfig
+    standard = sys.stdout, sys.stderr  # later a job may have redirected them
 
     @wraps(basic_config)
     def replace(**settings: Any) -> None:
@@ -36,7 +38,7 @@ def give_way(handler: logging.Handler) -> None:
 
     def is_left(record: logging.LogRecord) -> bool:
         reached = handlers_of(logging.getLogger(record.name))
-        return not any(each is not handler and _is_on_terminal(each, record) for each in reached)
+        return not any(each is not handler and _is_on_terminal(each, record, standard) for each in reached)
 
     logging.basicConfig = replace
     handler.addFilter(is_left)
@@ -47,10 +49,15 @@ def handlers_of(logger: logging.Logger) -> list[logging.Handler]:
     return logger.handlers + (handlers_of(logger.parent) if logger.propagate and logger.parent else [])
 
 
-def _is_on_terminal(handler: logging.Handler, record: logging.LogRecord) -> bool:
-    """Return whether a handler writes this record to standard output or standard error."""
-    stream = getattr(handler, "stream", None)
-    return stream is not None and stream in {sys.stdout, sys.stderr} and record.levelno >= handler.level
+def _is_on_terminal(handler: logging.Handler, record: logging.LogRecord, standard: tuple[object, ...]) -> bool:
+    """Return whether a handler writes this record to one of the `standard` streams, or to their descriptors."""
+    stream: Any = getattr(handler, "stream", None)
+    if stream is None or record.levelno < handler.level:
+        return False
+    try:
+        return any(stream is each for each in standard) or stream.fileno() in {1, 2}
+    except (AttributeError, OSError, ValueError):  # it is no file, or closed
+        return False
 
 
 class LogPump:
@@ -82,4 +89,5 @@ class LogPump:
     def _emit(self, seconds: float) -> None:
         logger = logging.getLogger("leveret.worker")
         for level, event, job, text in wait(self._core.take_log, seconds):
-            logger.log(_NUMBERS[level], "%s", text or event, extra={"event": event, "job": shown_id(job)})
+            with suppress(ValueError):  # a job has closed sys.stderr, where logging would report that too
+                logger.log(_NUMBERS[level], "%s", text or event, extra={"event": event, "job": shown_id(job)})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import logging
 import re
 import sys
@@ -10,7 +11,7 @@ import traceback
 from contextlib import contextmanager
 from datetime import datetime
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TextIO
 
 from leveret._base.blocking import new_lock, original
 from leveret._handlers.worker_logs import give_way, handlers_of
@@ -27,10 +28,20 @@ OWN_HANDLER = "leveret worker"
 _log = logging.getLogger("leveret.worker")
 
 
+@cache
+def log_stream() -> TextIO:
+    """Return a stream to standard error that stays open when a handler closes `sys.stderr`.
+
+    It has no buffer, whose lock a handler's fork could inherit.
+    """
+    encoding = getattr(sys.__stderr__, "encoding", None)
+    return io.TextIOWrapper(io.FileIO(2, "w", closefd=False), encoding, "backslashreplace", write_through=True)
+
+
 @cache  # a fork has it already
 def set_up_log(level: str, log_format: str) -> None:
     """Log as the worker does, unless the application sets up logging itself."""
-    handler = configure(level, log_format)
+    handler = configure(level, log_format, log_stream())
     handler.name = OWN_HANDLER
     give_way(handler)
     if log_format == "json":
@@ -48,8 +59,7 @@ def _print_uncaught(error: BaseException | None) -> None:
 def print_entry(level: int, event: str, text: str, log_format: str, **more: Any) -> None:
     """Print an entry of the log, whatever the application has done to logging."""
     record = logging.makeLogRecord({"name": event, "levelname": logging.getLevelName(level), "msg": text, **more})
-    sys.stderr.write((JsonFormatter if log_format == "json" else LineFormatter)().format(record) + "\n")
-    sys.stderr.flush()
+    log_stream().write((JsonFormatter if log_format == "json" else LineFormatter)().format(record) + "\n")
 
 
 def print_failure(error: object, log_format: str, command: str = "leveret worker") -> None:
@@ -100,4 +110,4 @@ def _pass_on(line: bytes) -> None:
         vars(record).update(event=event, job=job, created=time.timestamp(), msecs=time.microsecond // 1000)
         _log.handle(record)
     except BaseException:  # noqa: BLE001 - whatever the application's filters and handlers raise
-        sys.stderr.write(f"{stamp} {name} {message}\n{traceback.format_exc()}")
+        log_stream().write(f"{stamp} {name} {message}\n{traceback.format_exc()}")
