@@ -75,6 +75,7 @@ nav:
       - Running workers: workers/workers.md
       - workers/queues.md
       - workers/logging.md
+      - workers/shared-process.md
       - workers/dashboard.md
       - workers/troubleshooting.md
   - Frameworks:

@@ -13,6 +13,7 @@
 #include <utility>
 #include <vector>
 
+#include "base/surroundings.hpp"
 #include "base/system.hpp"
 #include "bindings.hpp"
 #include "entry/site_log.hpp"
@@ -55,6 +56,7 @@ class pool_child {
   void tell(const std::string& name, const std::string& value) { child_->tell(name, value); }
   [[nodiscard]] bool alone() const noexcept { return child_->count_threads() == 1; }
   bool serve() {
+    static const core::kept_surroundings surroundings;  // also while lifespans end
     child_->start();
     {
       const gil_released released;

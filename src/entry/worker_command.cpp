@@ -18,6 +18,7 @@
 #include <stdexcept>
 #include <thread>
 
+#include "base/surroundings.hpp"
 #include "base/system.hpp"
 #include "codec/codec.hpp"
 #include "entry/stderr_log.hpp"
@@ -293,6 +294,8 @@ int run(const worker_command_options& options, const registry& own_tasks) {
     const std::string& plugin = tasks.tasks().front()->source;
     chosen.application = plugin.substr(plugin.rfind('/') + 1);
   }
+  std::optional<kept_surroundings> surroundings;
+  if (!is_embedded && !processes) surroundings.emplace();
   worker w(std::move(chosen), tasks, log, std::move(processes));
   w.start();
   if (!options.quiet && requests.count() == 0) {

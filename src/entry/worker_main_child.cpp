@@ -10,6 +10,7 @@
 #include <sstream>
 #include <utility>
 
+#include "base/surroundings.hpp"
 #include "base/system.hpp"
 #include "entry/stderr_log.hpp"
 #include "pools/child.hpp"
@@ -82,6 +83,7 @@ int run_pool_child(const worker_command_options& options, const registry& tasks)
     follow_parent(kProgramStart.memory);
     stderr_log log(options.log_level, options.log_format);
     tasks.enter_lifespans();
+    const kept_surroundings surroundings;
     pool_child child(kProgramStart.memory, kProgramStart.news, kProgramStart.child, tasks, log, [] { _exit(0); });
     child.start();
     child.serve_here({});

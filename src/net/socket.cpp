@@ -18,6 +18,7 @@
 #include <thread>
 
 #include "base/signals_blocked.hpp"
+#include "base/surroundings.hpp"
 #include "base/typed_text.hpp"
 
 namespace leveret::core::net {
@@ -27,8 +28,8 @@ std::string system_text(int code) { return std::generic_category().message(code)
 
 // The path in an environment variable. Empty if there is none.
 std::string path_in(const char* variable) {
-  const char* said = std::getenv(variable);
-  return said == nullptr ? "" : with_home(trimmed(said));
+  const char* said = kept_variable(variable);
+  return said == nullptr ? "" : kept_path(trimmed(said));
 }
 
 // Users can name other authorities with SSL_CERT_FILE and SSL_CERT_DIR, as for every OpenSSL program. OpenSSL silently
@@ -39,7 +40,9 @@ void trust_authorities(SSL_CTX* context) {
     ::SSL_CTX_load_verify_locations(context, nullptr, folder.c_str());
   }
   X509_STORE* store = ::SSL_CTX_get_cert_store(context);
-  if (sk_X509_OBJECT_num(::X509_STORE_get0_objects(store)) > 0) return;  // OpenSSL has read the file
+  const char* const of_openssl = std::getenv("SSL_CERT_FILE");
+  const bool is_same_file = of_openssl != nullptr && of_openssl == path_in("SSL_CERT_FILE");
+  if (is_same_file && sk_X509_OBJECT_num(::X509_STORE_get0_objects(store)) > 0) return;  // OpenSSL has read it
   const std::string text = read_text_file(path_in("SSL_CERT_FILE")).value_or("");
   BIO* pem = ::BIO_new_mem_buf(text.c_str(), -1);
   if (pem == nullptr) return;
@@ -97,22 +100,22 @@ std::string tls_text() {
 std::string load_certificates(SSL_CTX* context, const peer& to) {
   const auto unusable = [](const std::string& path, const char* wanted) {
     return path +
-           (::access(path.c_str(), R_OK) != 0 ? " cannot be read (" + system_text(errno) + ")"
-                                              : " is not usable (" + tls_text() + ")") +
+           (::access(kept_path(path).c_str(), R_OK) != 0 ? " cannot be read (" + system_text(errno) + ")"
+                                                         : " is not usable (" + tls_text() + ")") +
            "; name a PEM file with " + wanted;
   };
   if (to.cacertfile.empty()) {
     trust_authorities(context);
-  } else if (::SSL_CTX_load_verify_locations(context, to.cacertfile.c_str(), nullptr) != 1) {
+  } else if (::SSL_CTX_load_verify_locations(context, kept_path(to.cacertfile).c_str(), nullptr) != 1) {
     return unusable(to.cacertfile, "the server's authority in cacertfile=");
   }
   if (to.certfile.empty()) return {};
   ::SSL_CTX_set_default_passwd_cb(context, [](char*, int, int, void*) { return 0; });  // or it would ask the terminal
-  if (::SSL_CTX_use_certificate_chain_file(context, to.certfile.c_str()) != 1) {
+  if (::SSL_CTX_use_certificate_chain_file(context, kept_path(to.certfile).c_str()) != 1) {
     return unusable(to.certfile, "the client's certificate in certfile=");
   }
   const std::string& key = to.keyfile.empty() ? to.certfile : to.keyfile;
-  const bool has_key = ::SSL_CTX_use_PrivateKey_file(context, key.c_str(), SSL_FILETYPE_PEM) == 1 &&
+  const bool has_key = ::SSL_CTX_use_PrivateKey_file(context, kept_path(key).c_str(), SSL_FILETYPE_PEM) == 1 &&
                        ::SSL_CTX_check_private_key(context) == 1;
   return has_key ? "" : unusable(key, "the certificate's unencrypted key in keyfile=");
 }

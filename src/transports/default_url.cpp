@@ -8,7 +8,9 @@
 #include <utility>
 #include <vector>
 
+#include "base/surroundings.hpp"
 #include "base/typed_text.hpp"
+#include "base/url_text.hpp"
 
 namespace leveret::core {
 namespace {
@@ -17,9 +19,9 @@ std::mutex in_use_mutex;  // guards `in_use`
 std::vector<const broker_in_use*> in_use;
 
 /// The URL of a file in a directory, whose name may contain characters with a meaning in URLs.
-std::string url_of_file_in(const std::filesystem::path& folder) {
+std::string url_of_file_in(const std::filesystem::path& folder, const std::string& file = "leveret.db") {
   std::string url = "sqlite:///";
-  for (const char c : (folder / "leveret.db").string()) {
+  for (const char c : (folder / "").string()) {
     if (c == '%') {
       url += "%25";
     } else if (c == '?') {
@@ -30,12 +32,22 @@ std::string url_of_file_in(const std::filesystem::path& folder) {
       url += c;
     }
   }
-  return url;
+  return url + file;
+}
+
+/// A URL that names the same SQLite file after a handler has changed the directory.
+std::string with_absolute_file(std::string url) {
+  const std::string start = "sqlite:///";
+  if (url.rfind(start, 0) != 0) return url;
+  const std::string file = url.substr(start.size());
+  if (with_home(percent_decoded(file).text)[0] == '/') return url;
+  std::error_code removed;
+  return url_of_file_in(std::filesystem::current_path(removed), file);
 }
 
 }  // namespace
 
-broker_in_use::broker_in_use(std::string url) : url_(std::move(url)) {
+broker_in_use::broker_in_use(std::string url) : url_(with_absolute_file(std::move(url))) {
   const std::lock_guard<std::mutex> lock(in_use_mutex);
   in_use.push_back(this);
 }
@@ -52,11 +64,11 @@ std::string broker_in_use::url() {
 
 std::string default_url() {
   namespace fs = std::filesystem;
-  if (const char* said = std::getenv("LEVERET_URL"); said != nullptr && !trimmed(said).empty()) {
+  if (const char* said = kept_variable("LEVERET_URL"); said != nullptr && !trimmed(said).empty()) {
     return std::string(trimmed(said));
   }
   std::error_code ignored;
-  const fs::path here = fs::current_path(ignored);
+  const fs::path here = fs::absolute(kept_path("."), ignored).parent_path();
   for (fs::path folder = here; !folder.empty(); folder = folder.parent_path()) {
     if (fs::exists(folder / "pyproject.toml", ignored)) return url_of_file_in(folder);
     if (folder == folder.parent_path()) break;

@@ -7,6 +7,7 @@
 #include <stdexcept>
 #include <utility>
 
+#include "base/surroundings.hpp"
 #include "base/typed_text.hpp"
 #include "codec/codec.hpp"
 #include "message/claim.hpp"
@@ -251,11 +252,11 @@ signing_keys::verdict signing_keys::verify(const message& m) const {
 }
 
 std::shared_ptr<const signing_keys> signing_keys_of_environment() {
-  const char* said = std::getenv(kSigningKeysVariable);
+  const char* said = kept_variable(kSigningKeysVariable);
   if (said == nullptr || *said == '\0') return nullptr;
   const std::string_view value = trimmed(said);
   if (value.substr(0, 1) != "@") return std::make_shared<const signing_keys>(value);
-  const std::string path = with_home(value.substr(1));
+  const std::string path = kept_path(value.substr(1));
   const std::optional<std::string> text = read_text_file(path);
   if (!text) refuse("the file " + path + " cannot be read");
   return std::make_shared<const signing_keys>(*text);

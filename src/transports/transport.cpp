@@ -7,6 +7,7 @@
 #include <string_view>
 #include <system_error>
 
+#include "base/surroundings.hpp"
 #include "base/typed_text.hpp"
 #include "transports/postgresql/client/url.hpp"
 #include "transports/with_store/results_store.hpp"
@@ -123,7 +124,7 @@ std::string display_url(const std::string& url) {
     const std::size_t query = rest.find('?');
     const std::string_view path = rest.substr(1, query == std::string_view::npos ? query : query - 1);
     std::error_code failed;
-    const std::filesystem::path absolute = std::filesystem::absolute(with_home(path), failed);
+    const std::filesystem::path absolute = std::filesystem::absolute(kept_path(path), failed);
     if (failed) return url;  // there is no working directory: the path as it was given is better than none
     std::string shown = "sqlite:///" + absolute.lexically_normal().string();
     if (query != std::string_view::npos) shown += rest.substr(query);

@@ -20,6 +20,9 @@ PROCESS_NUMBER = "LEVERET_PROCESS_NUMBER"
 """The variable that a worker sets in each of its processes. It is not a setting."""
 DEFAULT = "default"
 """The source of values that were not set."""
+_SQLITE = "sqlite:///"
+_FILES = {"cacertfile", "certfile", "keyfile", "passfile", "sslrootcert", "sslcert", "sslkey", "sslcrl", "sslcrldir"}
+"""The parameters of URLs whose values are paths."""
 
 
 class Key(NamedTuple):
@@ -199,14 +202,82 @@ def nearest(name: str, known: Any) -> str:
     return f'; did you mean "{found[0]}"?' if found else f"; there are {', '.join(sorted(known))}"
 
 
-def project_file() -> str | None:
-    """Return the nearest pyproject.toml: in the working directory, or above."""
+class Surroundings(NamedTuple):
+    """The working directory and the environment variables from which settings come.
+
+    Handlers may change both, and an app connects only at its first use. So workers keep those of their start.
+    src/base/surroundings.hpp does the same for what the core reads.
+    """
+
+    directory: str
+    """Empty if it was removed."""
+    variables: Mapping[str, str]
+
+    def absolute(self, url: str) -> str:
+        """Return a broker's URL with paths that mean the same in each directory. Mistakes are left to the core."""
+        address, mark, query = url.partition("?")
+        if address.startswith(_SQLITE):
+            return _SQLITE + self._path(address.removeprefix(_SQLITE)) + mark + query
+        return address + mark + "&".join(map(self._parameter, query.split("&")))
+
+    def _parameter(self, parameter: str) -> str:
+        name, _, value = parameter.partition("=")
+        if name in _FILES and value and value != "system" and ":" not in value:  # a key may be ENGINE:NAME
+            return f"{name}={self._path(value, special='%?#&@=+ ')}"
+        if name != "results":
+            return parameter
+        if value.startswith("postgres") and "?" in value:  # then it is not percent-encoded
+            return f"results={self.absolute(value)}"
+        from urllib.parse import quote, unquote
+
+        store = self.absolute(unquote(value))
+        return parameter if store == unquote(value) else f"results={quote(store, safe='/:')}"
+
+    def _path(self, path: str, special: str = "%?#") -> str:
+        plain = path.replace("%2F", "/").replace("%2f", "/").replace("%7E", "~")
+        folder = self.directory
+        if plain.startswith("~/") and self.variables.get("HOME"):
+            folder, plain = self.variables["HOME"], plain[2:]
+        if plain in {"", ":memory:"} or plain.startswith("/") or not folder:
+            return path
+        escaped = (
+            each if each.isprintable() and each not in special else "%" + os.fsencode(each).hex("%").upper()
+            for each in folder.rstrip("/")
+        )
+        return f"{''.join(escaped)}/{plain}"
+
+
+class WorkerProcess:
+    """What a process of `leveret worker` keeps."""
+
+    directory = ""
+    """Where it has started. It applies to URLs while the apps are loaded too."""
+    kept: Surroundings | None = None
+    """Set before the first job."""
+
+
+def present() -> Surroundings:
+    """Return those that this process keeps, or else those that it has now."""
     try:
-        folder = os.getcwd()  # noqa: PTH109 - pathlib costs a third of the package's import time
-    except OSError:  # removed in the meantime
+        return WorkerProcess.kept or Surroundings(os.getcwd(), os.environ)  # noqa: PTH109 - pathlib is slow to import
+    except OSError:
+        return Surroundings("", os.environ)
+
+
+def keep_for_process() -> None:
+    """Keep the variables that the apps and their lifespans have left, with the worker's directory."""
+    WorkerProcess.kept = Surroundings(WorkerProcess.directory, dict(os.environ))
+    if url := os.environ.get("LEVERET_URL"):  # for plugins, and for programs that handlers start in other directories
+        os.environ["LEVERET_URL"] = WorkerProcess.kept.absolute(url)
+
+
+def project_file(within: Surroundings | None = None) -> str | None:
+    """Return the nearest pyproject.toml: in the working directory, or above."""
+    folder = (within or present()).directory
+    if not folder:
         return None
     while True:
-        path = os.path.join(folder, "pyproject.toml")  # noqa: PTH118 - the same
+        path = os.path.join(folder, "pyproject.toml")  # noqa: PTH118 - pathlib is slow to import
         if os.path.isfile(path):  # noqa: PTH113 - the same
             return path
         above = os.path.dirname(folder)  # noqa: PTH120 - the same
@@ -265,27 +336,24 @@ def from_project(path: str | None = None) -> dict[str, Any]:
         found[name] = KEYS[name].read(value, where)
     start = "sqlite:///"
     if found.get("url", "").startswith(start) and not found["url"].startswith(f"{start}~/"):
-        folder = os.path.dirname(path)  # noqa: PTH120 - as above
-        for sign in "%?#":  # they have a meaning in a URL
-            folder = folder.replace(sign, f"%{ord(sign):02X}")
-        found["url"] = start + os.path.join(folder, found["url"].removeprefix(start))  # noqa: PTH118 - as above
+        found["url"] = Surroundings(os.path.dirname(path), {}).absolute(found["url"])  # noqa: PTH120 - as above
     return found
 
 
-def lookup(name: str, project: Mapping[str, Any] | None = None) -> Setting:
+def lookup(name: str, project: Mapping[str, Any] | None = None, within: Surroundings | None = None) -> Setting:
     """Return a setting that no flag and no argument gave. `project` is what `from_project` returned, if it was called.
 
     Raises:
         ValueError: If the value is invalid.
     """
     key = KEYS[name]
-    said = os.environ.get(key.variable, "")
+    said = (within or present()).variables.get(key.variable, "")
     if said.strip():
         return Setting(name, key.read(said, key.variable), key.variable)
     if project is None:
-        project = from_project()
+        project = from_project(file) if (file := project_file(within)) else {}
     if name in project:
-        return Setting(name, project[name], project_file() or DEFAULT)
+        return Setting(name, project[name], project_file(within) or DEFAULT)
     return Setting(name, key.default, DEFAULT)
 
 
@@ -312,18 +380,18 @@ def unknown_variables() -> list[tuple[str, str]]:
     ]
 
 
-def url(said: str | None = None) -> str:
+def url(said: str | None = None, within: Surroundings | None = None) -> str:
     """Return the broker's URL: the one that the program passed, or else the configured one.
 
     Raises:
         ValueError: If the configuration is invalid, or a path is not UTF-8 and so cannot be passed to other programs.
     """
     try:
-        found = (said and str(said).strip()) or lookup("url").value
-        if found is None:
-            from leveret import _core
-
-            found = _core.default_url()
+        found = (said and str(said).strip()) or lookup("url", within=within).value
+        if found is None:  # as src/transports/default_url.cpp
+            file = project_file(within)
+            folder = os.path.dirname(file) if file else (within or present()).directory  # noqa: PTH120 - as above
+            found = Surroundings(folder.encode().decode(), {}).absolute("sqlite:///leveret.db")
         str(found).encode()
     except UnicodeError:
         raise ValueError(

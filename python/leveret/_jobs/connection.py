@@ -8,9 +8,10 @@ import os
 import threading
 import weakref
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, NamedTuple, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeVar
 
 from leveret._base import config
+from leveret._base.config import Surroundings, WorkerProcess, present
 from leveret._base.durations import seconds
 from leveret._base.errors import Closed
 
@@ -98,6 +99,10 @@ class Connection:
         self._capture: bool = False
         self.generation = 0
         """Counts the connections. Results are pushed only for jobs of the current one."""
+        self._opened = ""
+        """The absolute URL with which it has last connected."""
+        self._earlier_starts = [each for each in _starts.copy().values() if each.thread == threading.get_ident()]
+        """A program that starts a worker may go to another directory itself, and create an app there."""
         self._begin()
         _connections.add(self)
 
@@ -117,11 +122,11 @@ class Connection:
         """The broker's URL for logs and messages, without the password."""
         from leveret import _core
 
-        return _core.display_url(self.broker_url())
+        return _core.display_url(self.absolute_url())
 
     def seconds_to_keep(self) -> int | None:
         """Return `keep_finished`, or else the configured value."""
-        kept = config.lookup("keep_finished").value if self.keep_finished is None else self.keep_finished
+        kept = self._setting("keep_finished") if self.keep_finished is None else self.keep_finished
         return None if kept is None else math.ceil(kept)
 
     def client(self) -> Client:
@@ -142,11 +147,12 @@ class Connection:
                 from leveret import _core
 
                 deadline, size, linger = self._publish_deadline, self._batch_bytes, self._linger
+                self._opened = self.absolute_url()
                 client = _core.Client(
-                    self.broker_url(),
-                    config.lookup("publish_deadline").value if deadline is None else deadline,
-                    config.lookup("batch_bytes").value if size is None else size,
-                    config.lookup("linger").value if linger is None else linger,
+                    self._opened,
+                    self._setting("publish_deadline") if deadline is None else deadline,
+                    self._setting("batch_bytes") if size is None else size,
+                    self._setting("linger") if linger is None else linger,
                     capture=self._capture,
                     keep_finished=self.seconds_to_keep(),
                 )
@@ -188,12 +194,26 @@ class Connection:
 
     def broker_url(self) -> str:
         """Return the broker's URL with its password."""
-        url = config.url(self._url)
+        url = config.url(self._url, self._surroundings())
         if self._results is None or "results=" in url.partition("?")[2]:
             return url
         from urllib.parse import quote
 
         return f"{url}{'&' if '?' in url else '?'}results={quote(self._results, safe='/:')}"
+
+    def absolute_url(self) -> str:
+        """Return `broker_url` with absolute paths. A SQLite file stays the same while the app is connected."""
+        if self._client is not None and "sqlite:///" in self._opened:
+            return self._opened
+        directory, variables = self._surroundings()
+        return Surroundings(WorkerProcess.directory or directory, variables).absolute(self.broker_url())
+
+    def _surroundings(self) -> Surroundings:
+        starts = (each for each in _starts.copy().values() if all(each is not other for other in self._earlier_starts))
+        return next((each.surroundings for each in starts), None) or present()
+
+    def _setting(self, name: str) -> Any:
+        return config.lookup(name, within=self._surroundings()).value
 
     @property
     def connected(self) -> Client | None:
@@ -276,6 +296,28 @@ class RunningWorker(NamedTuple):
     leave_to_parent: Callable[[], None]
     stop: Callable[[float], object]
     tasks_changed: Callable[[], None]
+
+
+class _Start(NamedTuple):
+    """Where, and by which thread, a worker inside the program was started."""
+
+    surroundings: Surroundings
+    thread: int
+
+
+_starts: dict[object, _Start] = {}
+"""By `Worker`. They stay after a fork, because a handler may have made it."""
+
+
+def keep_surroundings(worker: object) -> None:
+    """Let apps connect by the present directory and variables, whatever the handlers of this worker do to them."""
+    directory, variables = present()
+    _starts[worker] = _Start(Surroundings(directory, dict(variables)), threading.get_ident())
+
+
+def release_surroundings(worker: object) -> None:
+    """Undo `keep_surroundings`, if it was called."""
+    _starts.pop(worker, None)
 
 
 running_workers: dict[object, RunningWorker] = {}

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import math
-import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
-from leveret._base.config import KEYS
+from leveret._base.config import KEYS, present
 from leveret.celery._imports import by_name
 from leveret.celery._noting import doctor_goes_on
 from leveret.celery._refusals import REMEDIES, refusal
@@ -166,7 +165,11 @@ class Settings:
 
     def load(self) -> None:
         """Import what is named, and tell the app of the first use."""
-        if self._first_use is not None and self._source is None and (module := os.environ.get("CELERY_CONFIG_MODULE")):
+        if (
+            self._first_use is not None
+            and self._source is None
+            and (module := present().variables.get("CELERY_CONFIG_MODULE"))
+        ):
             self.use(module, None)
         if isinstance(self._source, str):
             self.use(by_name(self._source), None)
@@ -190,7 +193,7 @@ class Settings:
         """Return what the program has set."""
         if self._first_use is not None or type(self._source) is str:
             self.load()
-        if name in _VARIABLES and (value := os.environ.get(_VARIABLES[name])):
+        if name in _VARIABLES and (value := present().variables.get(_VARIABLES[name])):
             return value
         value = self.changes.get(name, _ABSENT)
         if value is not _ABSENT or (self._source is None and not self._added):

@@ -19,6 +19,7 @@
 #include <utility>
 #include <vector>
 
+#include "base/surroundings.hpp"
 #include "transports/postgresql/client/values.hpp"
 
 namespace leveret::core::postgresql {
@@ -37,11 +38,49 @@ std::string setting_of(const address& to, std::string_view keyword, const char* 
   for (auto each = to.settings.rbegin(); each != to.settings.rend(); ++each) {
     if (each->first == keyword && !each->second.empty()) return each->second;
   }
-  const char* const value = std::getenv(variable);
+  const char* const value = kept_variable(variable);
   return value == nullptr ? "" : value;
 }
 
 bool has_service(const address& to) { return !setting_of(to, "service", "PGSERVICE").empty(); }
+
+/// A setting of a login that libpq reads from the environment.
+struct login_variable {
+  const char* keyword;
+  const char* variable;
+  const char* unset = "";  // a value that works like none, if there is one
+};
+constexpr login_variable kLoginVariables[] = {
+    {"host", "PGHOST"},
+    {"hostaddr", "PGHOSTADDR"},
+    {"port", "PGPORT", "5432"},
+    {"dbname", "PGDATABASE"},
+    {"user", "PGUSER"},
+    {"password", "PGPASSWORD"},
+    {"options", "PGOPTIONS", " "},
+    {"sslmode", "PGSSLMODE"},
+    {"channel_binding", "PGCHANNELBINDING"},
+};
+constexpr login_variable kLoginFiles[] = {
+    {"passfile", "PGPASSFILE"}, {"sslrootcert", "PGSSLROOTCERT"}, {"sslcert", "PGSSLCERT"},
+    {"sslkey", "PGSSLKEY"},     {"sslcrl", "PGSSLCRL"},           {"sslcrldir", "PGSSLCRLDIR"},
+};
+
+/// Adds what libpq would find differently after a handler has changed the environment or the directory.
+void add_kept_settings(const address& to, std::vector<std::pair<std::string, std::string>>& settings) {
+  const bool reads_variables = !has_service(to);                             // a service's file comes before them
+  settings.emplace_back("service", setting_of(to, "service", "PGSERVICE"));  // libpq skips empty values
+  for (const auto& [keyword, variable, unset] : kLoginVariables) {
+    if (!reads_variables) break;
+    const std::string value = setting_of(to, keyword, variable);
+    settings.emplace_back(keyword, value.empty() && std::getenv(variable) != nullptr ? unset : value);
+  }
+  for (const login_variable& file : kLoginFiles) {
+    const std::string value = setting_of(to, file.keyword, reads_variables ? file.variable : "");
+    const bool is_path = value != "system" && value.find(':') == std::string::npos;  // a key may be ENGINE:NAME
+    settings.emplace_back(file.keyword, is_path ? kept_path(value) : value);
+  }
+}
 
 std::vector<std::string> split_at_commas(const std::string& list) {
   std::vector<std::string> parts(1);
@@ -116,6 +155,7 @@ login log_in(const address& to, std::chrono::milliseconds timeout, const char* s
     settings.emplace_back("gssencmode", "disable");
   }
   settings.insert(settings.end(), to.settings.begin(), to.settings.end());
+  add_kept_settings(to, settings);
   settings.emplace_back("client_encoding", "UTF8");
   std::vector<const char*> keywords(settings.size() + 1);
   std::vector<const char*> values(settings.size() + 1);

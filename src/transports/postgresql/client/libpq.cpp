@@ -10,6 +10,8 @@
 #include <type_traits>
 #include <vector>
 
+#include "base/surroundings.hpp"
+
 namespace leveret::core::postgresql {
 namespace {
 
@@ -29,7 +31,7 @@ void add_packaged_copies(std::vector<std::string>& paths) {
 }
 
 void* open_library() {
-  const char* const chosen = std::getenv("LEVERET_LIBPQ");
+  const char* const chosen = kept_variable("LEVERET_LIBPQ");
   const bool is_chosen = chosen != nullptr && *chosen != '\0';
   std::vector<std::string> paths{is_chosen ? chosen : "libpq.so.5"};
   if (!is_chosen) add_packaged_copies(paths);

@@ -13,6 +13,7 @@
 #include <stdexcept>
 #include <string_view>
 
+#include "base/surroundings.hpp"
 #include "base/system.hpp"
 #include "base/typed_text.hpp"
 #include "base/url_text.hpp"
@@ -154,10 +155,10 @@ location parse_url(const std::string& url) {
   if (rest.empty() || rest.front() != '/') bad_url(url, "a host is named; a file has none");
   const decoded_text given = percent_decoded(rest.substr(1));
   if (given.has_lone_percent) bad_url(url, "a '%' is not followed by two hexadecimal digits (a '%' itself is %25)");
-  std::string path = with_home(given.text);
+  std::string path = kept_path(given.text);
   if (path.empty() || path == "/") bad_url(url, "it names no file");
   if (path.find('\0') != std::string::npos) bad_url(url, "its path holds a NUL");
-  if (path == ":memory:") {
+  if (given.text == ":memory:") {
     throw std::invalid_argument("cannot open \"" + url + "\": a file is needed; for queues in memory write memory://");
   }
   if (path.front() != '/') {
