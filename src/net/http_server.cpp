@@ -1,6 +1,7 @@
 #include "net/http_server.hpp"
 
 #include <netdb.h>
+#include <netinet/in.h>
 #include <poll.h>
 #include <sys/socket.h>
 #include <unistd.h>
@@ -21,6 +22,16 @@
 namespace leveret::core::net {
 namespace {
 
+/// Whether one socket can serve IPv6 and IPv4. Some kernels and sandboxes have no IPv6.
+bool has_dual_stack() {
+  const int trial = ::socket(AF_INET6, SOCK_STREAM | SOCK_CLOEXEC, 0);
+  if (trial < 0) return false;
+  const int no = 0;
+  const bool has = setsockopt(trial, IPPROTO_IPV6, IPV6_V6ONLY, &no, sizeof no) == 0;
+  ::close(trial);
+  return has;
+}
+
 int listen_at(const std::string& address) {
   const std::size_t colon = address.rfind(':');
   const char* const end = address.data() + address.size();
@@ -31,6 +42,8 @@ int listen_at(const std::string& address) {
   }
   std::string host = address.substr(0, colon);
   if (host.size() > 2 && host.front() == '[' && host.back() == ']') host = host.substr(1, host.size() - 2);
+  const bool serves_both = host.empty() && has_dual_stack();
+  if (serves_both) host = "::";
   addrinfo wanted{};
   wanted.ai_family = host.find(':') == std::string::npos ? AF_INET : AF_INET6;
   wanted.ai_socktype = SOCK_STREAM;
@@ -42,7 +55,9 @@ int listen_at(const std::string& address) {
   const std::unique_ptr<addrinfo, void (*)(addrinfo*)> owner(found, &freeaddrinfo);
   const int listener = ::socket(found->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
   const int yes = 1;
+  const int no = 0;
   if (listener < 0 || setsockopt(listener, SOL_SOCKET, SO_REUSEADDR, &yes, sizeof yes) != 0 ||
+      (serves_both && setsockopt(listener, IPPROTO_IPV6, IPV6_V6ONLY, &no, sizeof no) != 0) ||
       bind(listener, found->ai_addr, found->ai_addrlen) != 0 || listen(listener, SOMAXCONN) != 0) {
     const std::string why = std::generic_category().message(errno);
     if (listener >= 0) ::close(listener);

@@ -25,7 +25,7 @@ class http_server {
  public:
   using handler = std::function<http_response(const http_request&)>;
 
-  /// Listens at `HOST:PORT`, `[HOST]:PORT`, or `:PORT` for all IPv4 addresses. `respond` is called on the server's
+  /// Listens at `HOST:PORT`, `[HOST]:PORT`, or `:PORT` for all addresses. `respond` is called on the server's
   /// thread. Throws std::invalid_argument with the cause and the remedy.
   http_server(const std::string& address, handler respond);
   ~http_server();

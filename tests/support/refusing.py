@@ -19,6 +19,7 @@ CALLS = {  # their numbers on x86-64 and on ARM64
     "prctl": (157, 167),
     "sched_getaffinity": (204, 123),
     "sendfile": (40, 71),
+    "socket": (41, 198),
     "statfs": (137, 43),
     "statx": (332, 291),
 }
@@ -28,9 +29,12 @@ _NO_NEW_PRIVILEGES, _SECCOMP, _FILTER = 38, 22, 2
 
 
 def refuse(call: str, error: int) -> None:
-    """Install a seccomp filter in this process and all that it starts."""
-    number = CALLS[call][platform.machine() == "aarch64"]
-    rules = [(_LOAD, 0, 0, 0), (_JUMP_IF_EQUAL, 0, 1, number), (_RETURN, 0, 0, _FAIL | error), (_RETURN, 0, 0, _ALLOW)]
+    """Install a seccomp filter in this process and all that it starts. `CALL:N` needs N as the first argument."""
+    name, _, argument = call.partition(":")
+    number = CALLS[name][platform.machine() == "aarch64"]
+    only = [(_LOAD, 0, 0, 16), (_JUMP_IF_EQUAL, 0, 1, int(argument))] if argument else []
+    rules = [(_LOAD, 0, 0, 0), (_JUMP_IF_EQUAL, 0, 1 + len(only), number), *only]
+    rules += [(_RETURN, 0, 0, _FAIL | error), (_RETURN, 0, 0, _ALLOW)]
     code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *rule) for rule in rules))
     prctl, word = ctypes.CDLL(None).prctl, ctypes.c_ulong
     assert prctl(_NO_NEW_PRIVILEGES, word(1), word(0), word(0), word(0)) == 0

@@ -10,7 +10,9 @@ from __future__ import annotations
 import json
 import socket
 import threading
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from socketserver import TCPServer
 from typing import TYPE_CHECKING, Any, cast
 
 if TYPE_CHECKING:
@@ -37,12 +39,33 @@ class _Server(ThreadingHTTPServer):
     daemon_threads = True
     metrics: Callable[[str], tuple[str, bytes]] | None = None
 
+    def server_bind(self) -> None:
+        """Bind without asking a name server for the address's name, which may take long."""
+        TCPServer.server_bind(self)
+        self.server_name, self.server_port = self.socket.getsockname()[:2]
+
 
 class _Server6(_Server):
     address_family = socket.AF_INET6
 
 
+class _DualServer(_Server6):
+    def server_bind(self) -> None:
+        """Accept IPv4 too, whatever the system's default is."""
+        self.socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        super().server_bind()
+
+
 class _Handler(BaseHTTPRequestHandler):
+    def handle(self) -> None:
+        """Serve a connection. Load balancers end theirs with a reset, which is not worth a traceback."""
+        with suppress(ConnectionError):
+            super().handle()
+
+    def do_HEAD(self) -> None:
+        """Answer a health check without a body."""
+        self.do_GET()
+
     def do_GET(self) -> None:
         """Answer a health check."""
         from leveret import _core
@@ -74,7 +97,8 @@ class _Handler(BaseHTTPRequestHandler):
         self.send_header("Content-Type", kind)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
-        self.wfile.write(body)
+        if self.command != "HEAD":
+            self.wfile.write(body)
 
     def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the base class calls it so
         """Log nothing, because checks come every few seconds."""
@@ -90,8 +114,9 @@ def serve(address: str, metrics: Callable[[str], tuple[str, bytes]] | None = Non
         ValueError: If the address is invalid, or the server cannot listen on it.
     """
     host, port = parse_address(address)
+    kind = _Server6 if ":" in host else _DualServer if not host and socket.has_dualstack_ipv6() else _Server
     try:
-        server = (_Server6 if ":" in host else _Server)((host, port), _Handler)
+        server = kind((host, port), _Handler)
     except OSError as error:
         raise ValueError(f"cannot serve health at {address}: {error.strerror or error}") from None
     server.metrics = metrics

@@ -56,7 +56,7 @@ WITHOUT_PROC = (
     *("sh", "-c", 'mount --make-private /proc && mount -t tmpfs none /proc && exec "$@"', "sh"),
 )
 NEEDED = ["eventfd2", "memfd_create"]
-WITH_FALLBACK = sorted(refusing.CALLS.keys() - {*NEEDED})
+WITH_FALLBACK = sorted(refusing.CALLS.keys() - {*NEEDED, "socket"})
 
 
 def without(call, error="EPERM"):
