@@ -122,9 +122,23 @@ void child_processes::kill(std::uint32_t child, int signal) {
   if (child < running_.size() && running_[child].pid != 0) ::kill(running_[child].pid, signal);
 }
 
-bool child_processes::has_programs(std::uint32_t child) const {
-  const pid_t leader = pid(child);
-  return leader != 0 && !os::followers_of(leader).empty();
+void child_processes::if_has_programs(std::uint32_t child, std::function<void()> then) {
+  if (const pid_t leader = pid(child)) {
+    const std::lock_guard<std::mutex> lock(mutex_);
+    to_search_[{child, leader}] = std::move(then);
+  }
+  wake();
+}
+
+void child_processes::search_programs() {
+  std::unique_lock<std::mutex> lock(mutex_);
+  const auto asked = std::exchange(to_search_, {});
+  lock.unlock();
+  for (const auto& [whose, then] : asked) {
+    const auto [child, leader] = whose;
+    // Only this thread reaps, so no other process takes the child's place during the search.
+    if (pid(child) == leader && !os::followers_of(leader).empty()) then();
+  }
 }
 
 pid_t child_processes::pid(std::uint32_t child) const {
@@ -186,7 +200,10 @@ void child_processes::watch() {
     // Not while an answer is due: a forked child that has already ended would be taken for an orphan.
     if (adopt_ && asked_.empty()) reap_adopted();
     if (poll(fds.data(), fds.size(), adopt_ ? kReapEveryMs : -1) < 0) continue;
-    if ((fds[0].revents & POLLIN) != 0) os::clear_event(wake_);
+    if ((fds[0].revents & POLLIN) != 0) {
+      os::clear_event(wake_);
+      search_programs();
+    }
     if (fds[2].revents != 0) take_forked();
     if ((fds[1].revents & POLLIN) != 0) {
       os::clear_event(news_);

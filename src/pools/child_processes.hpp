@@ -15,10 +15,12 @@
 #include <cstdint>
 #include <deque>
 #include <functional>
+#include <map>
 #include <mutex>
 #include <optional>
 #include <string>
 #include <thread>
+#include <utility>
 #include <vector>
 
 namespace leveret::core {
@@ -75,8 +77,9 @@ class child_processes {
   void start(std::uint32_t child);
   /// Any thread. Does nothing if the child is not running.
   void kill(std::uint32_t child, int signal);
-  /// Whether programs are running that the child's jobs started, and that end with it. Slow.
-  [[nodiscard]] bool has_programs(std::uint32_t child) const;
+  /// Calls `then` on the watching thread if programs are running that the child's jobs started, and that end with it.
+  /// Returns immediately, because the search goes through all processes. Requests that wait for one child count as one.
+  void if_has_programs(std::uint32_t child, std::function<void()> then);
   /// The child's process id; 0 if it has none. Any thread.
   [[nodiscard]] pid_t pid(std::uint32_t child) const;
   /// The same, but the template's while the child waits for it.
@@ -94,6 +97,7 @@ class child_processes {
   };
 
   void watch();
+  void search_programs();
   void begin(std::uint32_t child);
   /// Starts the program: as the template if there is a `socket`. Returns why it could not, or an empty text.
   [[nodiscard]] std::string spawn(std::uint32_t child, int socket, process& into);
@@ -125,7 +129,8 @@ class child_processes {
 
   mutable std::mutex mutex_;  // guards everything below; a leaf, never locked while an event is called
   std::deque<std::uint32_t> to_start_;
-  std::vector<process> running_;  // by child
+  std::map<std::pair<std::uint32_t, pid_t>, std::function<void()>> to_search_;  // by child and its process
+  std::vector<process> running_;                                                // by child
   process template_;
   bool stopping_ = false;
   std::chrono::milliseconds template_patience_{};

@@ -63,7 +63,7 @@ void job_watchdog::check() {
   }
   const auto over = [this, now = clock::now()](const cancelled_job& job) {
     if (!job.seen || job.runs) return job.until <= now;
-    if (pool_.statuses_[job.child].running && pool_.processes_->has_programs(job.child)) retire(job.child);
+    pool_.processes_->if_has_programs(job.child, [this, child = job.child] { retire(child); });
     return true;
   };
   for (auto it = cancelled_.begin(); it != cancelled_.end();)

@@ -116,7 +116,7 @@ class job_watchdog {
   [[nodiscard]] bool waits_for_stacks(std::uint32_t child, process_status& status,
                                       const std::vector<packed_line>& running);
   void end(std::uint32_t child, process_status& status);
-  /// Starts no more lines in the child, which ends when no line is running there.
+  /// Starts no more lines in the child, which ends when no line is running there. Any thread.
   void retire(std::uint32_t child);
 
   process_pool& pool_;

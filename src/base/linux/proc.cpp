@@ -121,7 +121,10 @@ std::vector<pid_t> followers_of(pid_t leader) {
   if (all == nullptr) return found;
   while (const dirent* entry = ::readdir(all.get())) {
     const auto pid = static_cast<pid_t>(std::strtol(entry->d_name, nullptr, 10));
-    if (pid > 0 && pid != leader && session_of(entry->d_name) == leader) found.push_back(pid);
+    if (pid <= 0 || pid == leader) continue;
+    // Much cheaper than the file, but it also answers for a process that has ended, and a sandbox may refuse it.
+    const pid_t session = ::getsid(pid);
+    if ((session == leader || session < 0) && session_of(entry->d_name) == leader) found.push_back(pid);
   }
   return found;
 }

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
+from contextlib import ExitStack
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -278,3 +279,35 @@ worker.stop()
     words = [LEVERET.with_name("python"), "-c", program]
     environment = {**os.environ, "PYTHONPATH": "."}
     assert subprocess.check_output(words, env=environment, timeout=PATIENCE, text=True) == "0\n"
+
+
+CRAWLS = """
+import asyncio, leveret
+app = leveret.App()
+
+@app.task
+async def crawl() -> None:
+    with open("began", "a") as file:
+        file.write("x")
+    await asyncio.Event().wait()
+"""
+
+
+def test_terminated_jobs_do_not_read_a_file_for_each_process_of_the_machine(app: leveret.App) -> None:
+    def reads() -> int:  # those of the process would include its children that have ended
+        threads = Path(f"/proc/{worker.pid}/task").glob("*/io")
+        return sum(int(each.read_text().partition("syscr:")[2].split()[0]) for each in threads)
+
+    Path("crawls.py").write_text(CRAWLS)
+    Path("began").touch()
+    with ExitStack() as stack, Worker("crawls:app", "--threads", "1") as worker:
+        for _ in range(200):
+            stack.callback(stack.enter_context(subprocess.Popen(["/bin/sleep", "3600"])).kill)
+        jobs = [send(app, "crawl") for _ in range(20)]
+        until(lambda: len(Path("began").read_text()) == 20, "the jobs run")
+        before = reads()
+        for job in jobs:
+            job.cancel(terminate=True)
+            with pytest.raises(leveret.JobCancelled):
+                job.result(PATIENCE)
+        assert reads() - before < 15 * 200
