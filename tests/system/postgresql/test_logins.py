@@ -140,6 +140,7 @@ def test_a_program_waits_only_once_for_a_server_that_is_not_there():
         "postgis://app@127.0.0.1:{port}/app?conn_max_age=600",
         "postgresql+asyncpg://app@127.0.0.1:{port}/app?ssl=prefer&prepared_statement_cache_size=0",
         "postgres://app@127.0.0.1:{port}/app?ssl=false&pgbouncer=true&connection_limit=1&pool_timeout=20",
+        "postgres://app@127.0.0.1:{port}/app?supa=base-pooler.x&workaround=supabase-pooler.vercel&uselibpqcompat=true",
         "postgresql+psycopg://app@/app?host=127.0.0.1:{free}&host=127.0.0.1%3A{port}",
         "postgresql+psycopg://app@/app?host=127.0.0.1:{port}",
         "postgresql+psycopg://app@/app?host=127.0.0.1,127.0.0.1&port={free},{port}",

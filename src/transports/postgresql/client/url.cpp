@@ -16,7 +16,7 @@ constexpr std::size_t kMaxSchema = 63;
 /// All but the first two are those of dj-database-url and django-environ.
 constexpr std::string_view kSchemes[] = {"postgresql", "postgres",  "postgis",     "pgsql",
                                          "psql",       "timescale", "timescalegis"};
-/// Parameters for the pools, caches and tables of an application's own driver.
+/// Parameters for the pools, caches and tables of an application's own driver, and the marks that providers add.
 constexpr std::string_view kOfOtherDrivers[] = {"async_fallback",
                                                 "command_timeout",
                                                 "conn_health_checks",
@@ -31,7 +31,10 @@ constexpr std::string_view kOfOtherDrivers[] = {"async_fallback",
                                                 "prepared_statements",
                                                 "search_path",
                                                 "socket_timeout",
-                                                "statement_cache_size"};
+                                                "statement_cache_size",
+                                                "supa",
+                                                "uselibpqcompat",
+                                                "workaround"};
 
 [[noreturn]] void refuse_url(const std::string& why) {
   throw std::invalid_argument("cannot use the PostgreSQL URL: " + why +

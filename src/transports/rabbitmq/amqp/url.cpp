@@ -125,7 +125,8 @@ std::vector<endpoint> parse_url(const std::string& url) {
   const std::string_view authority = rest.substr(0, slash);
   if (slash != std::string_view::npos && slash + 1 < rest.size()) {
     const std::string_view path = rest.substr(slash + 1);
-    if (path.find('/') != std::string_view::npos) kUrl.refuse("its vhost holds a '/' (write %2F)");
+    // Celery writes the virtual host "/" as amqp://host//, and "/shop" as amqp://host//shop.
+    if (path.find('/', 1) != std::string_view::npos) kUrl.refuse("its vhost holds a '/' (write %2F)");
     out.vhost = kUrl.decode(path, "vhost");
   }
   while (!parameters.empty()) parse_parameter(take_until(parameters, '&'), out);
