@@ -80,9 +80,20 @@ bool can_share_message(const timed_envelope& a, const timed_envelope& b) {
 
 using python_place = tuple_of<nb::str, int, int>;
 
+core::sent_job send_with_waiter(const client_handle& self, const timed_envelope& e, std::string_view group,
+                                std::string_view line) {
+  const auto sent = std::make_shared<core::sent_job>();
+  self.wait_for([sent, client = self.get(), to = e.now(), group = std::string(group), line = std::string(line)] {
+    *sent = client->send(to, group, line);
+  });
+  return std::move(*sent);
+}
+
 python_place send_and_wait(const client_handle& self, const timed_envelope& e, std::string_view group,
                            std::string_view line) {
-  const core::sent_job sent = without_gil(self, [&](core::client& c) { return c.send(e.now(), group, line); });
+  const core::sent_job sent = self.has_waiter()
+                                  ? send_with_waiter(self, e, group, line)
+                                  : without_gil(self, [&](core::client& c) { return c.send(e.now(), group, line); });
   const core::published at = place_of(sent);
   return nb::make_tuple(lossy_text(at.id), line_of(sent), at.jobs);
 }
@@ -205,7 +216,7 @@ void init_client(nb::module_& m) {
       .def_prop_ro("queue", [](const timed_envelope& self) { return self.to.queue; })
       .def_prop_ro("chosen_id", [](const timed_envelope& self) { return self.to.chosen_id; })
       .def("can_share_message", &can_share_message, nb::arg("other"));
-  nb::class_<client_handle> client(m, "Client",
+  nb::class_<client_handle> client(m, "Client", nb::is_weak_referenceable(),
                                    "A connection to a broker. Thread-safe; no call holds the GIL while it waits.");
   init_transaction(m, client);
   init_send_many(client);
@@ -215,6 +226,9 @@ void init_client(nb::module_& m) {
       .def(nb::init<const std::string&, double, std::size_t, double, bool, std::optional<std::int64_t>>(),
            nb::arg("url"), nb::arg("publish_deadline"), nb::arg("batch_bytes"), nb::arg("linger") = 0.0,
            nb::arg("capture") = false, nb::arg("keep_finished") = nb::none())
+      .def("set_waiter", &client_handle::set_waiter, nb::arg("waiter"),
+           "Sends give each function that waits to `waiter`, which calls it once, on any thread. They still read their "
+           "arguments on the caller's thread.")
       .def("take_captured", &client_handle::take_captured,
            "Returns (message id, queue, delay in ms, lines) for each message since the last call, if the client "
            "captures them.")

@@ -3,6 +3,7 @@
 
 #include <chrono>
 #include <cstdint>
+#include <functional>
 #include <leveret/error.hpp>
 #include <memory>
 #include <mutex>
@@ -56,6 +57,24 @@ class client_handle {
     return client_;
   }
 
+  void set_waiter(nb::object waiter) { waiter_ = std::move(waiter); }
+  [[nodiscard]] bool has_waiter() const noexcept { return waiter_.is_valid(); }
+
+  /// Calls `function` without the GIL. A waiter may do that on another thread, and may raise before it has finished.
+  /// Other greenlets overwrite this stack in the meantime. So `function` must own all that it uses: no Python objects.
+  template <class Function>
+  void wait_for(Function function) const {
+    if (has_waiter()) {
+      waiter_(nb::cpp_function([once = std::make_shared<std::function<void()>>(std::move(function))] {
+        const gil_released released;
+        std::exchange(*once, nullptr)();  // destroys it here, which may wait too
+      }));
+    } else {
+      const gil_released released;
+      function();
+    }
+  }
+
   [[nodiscard]] const std::string& url() const noexcept { return url_; }
 
   /// [(message id, queue, delay in ms, lines)…] published since the last call, if the client captures them.
@@ -97,6 +116,7 @@ class client_handle {
     std::vector<captured_message> messages;
   };
   std::string url_;
+  nb::object waiter_;
   std::shared_ptr<captured> captured_;
   std::shared_ptr<core::client> client_;
 };

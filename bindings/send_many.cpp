@@ -2,6 +2,7 @@
 #include <exception>
 #include <memory>
 #include <optional>
+#include <string>
 #include <string_view>
 #include <utility>
 #include <vector>
@@ -25,87 +26,97 @@ constexpr std::size_t kPiece = 64u << 10;
 /// that.
 class batch {
  public:
-  batch(const client_handle& through, const timed_envelope& e, bool ordered) : client_(through.get()) {
-    if (ordered) {
-      attempt([&] { ordered_ = client_->start_ordered_batch(e.now()); });
-    } else {
-      attempt([&] { plain_ = client_->start_batch(e.now()); });
-    }
+  batch(const client_handle& through, const timed_envelope& e, bool ordered) : through_(through) {
+    state_->client = through.get();
+    attempt([ordered, to = e.now()](state& s) {
+      if (ordered) {
+        s.ordered = s.client->start_ordered_batch(to);
+      } else {
+        s.plain = s.client->start_batch(to);
+      }
+    });
   }
   batch(const batch&) = delete;
   batch& operator=(const batch&) = delete;
   ~batch() {
     const gil_released released;
-    plain_.reset();
-    ordered_.reset();
-    client_.reset();
+    state_.reset();
   }
 
-  [[nodiscard]] core::text_buffer& lines() noexcept { return lines_; }
-  [[nodiscard]] bool failed() const noexcept { return failure_ != nullptr; }
+  [[nodiscard]] core::text_buffer& lines() noexcept { return state_->lines; }
+  [[nodiscard]] bool failed() const noexcept { return state_->failure != nullptr; }
 
   /// Call this after adding a line to `lines`. Only an ordered batch uses `shard`.
   void added(std::uint32_t shard) {
-    ++jobs_;
-    if (ordered_) ends_.emplace_back(shard, lines_.size());
-    if (lines_.size() >= kPiece) flush();
+    state& s = *state_;
+    ++s.jobs;
+    if (s.ordered) s.ends.emplace_back(shard, s.lines.size());
+    if (s.lines.size() >= kPiece) attempt(&flush);
   }
   /// Not for an ordered batch.
   void add_block(std::string_view block, std::uint32_t jobs) {
-    attempt([&] { plain_->add_lines(block, jobs); });
+    attempt([block = std::string(block), jobs](state& s) { s.plain->add_lines(block, jobs); });
   }
 
   /// Waits for the broker, and returns a `SentMany`.
   [[nodiscard]] nb::object finish(nb::handle raised) {
-    if (jobs_ > 0) flush();
-    if (plain_) attempt([&] { plain_->finish(); });
-    if (ordered_) attempt([&] { ordered_->finish(); });
+    attempt([](state& s) {
+      if (s.jobs > 0) flush(s);
+      if (s.plain) s.plain->finish();
+      if (s.ordered) s.ordered->finish();
+    });
+    const state& s = *state_;
     core::ordered_batch::result accepted;
     nb::object places = nb::none();
-    if (plain_) accepted.messages = plain_->accepted();
-    if (plain_) accepted.accepted_behind = plain_->accepted_behind();
-    if (ordered_) {
-      accepted = ordered_->accepted();
+    if (s.plain) accepted.messages = s.plain->accepted();
+    if (s.plain) accepted.accepted_behind = s.plain->accepted_behind();
+    if (s.ordered) {
+      accepted = s.ordered->accepted();
       static_assert(sizeof(core::ordered_batch::place) == 8);
       places = nb::bytes(accepted.jobs.data(), accepted.jobs.size() * 8);
     }
-    return struct_class("SentMany")(messages_to_python(accepted.messages), python_error_of(failure_), raised,
+    return struct_class("SentMany")(messages_to_python(accepted.messages), python_error_of(s.failure), raised,
                                     accepted.accepted_behind, places);
   }
 
  private:
-  void flush() {
-    attempt([&] {
-      if (plain_) plain_->add_lines(lines_.view(), jobs_);
-      std::size_t start = 0;
-      for (const auto& [shard, end] : ends_) {
-        ordered_->add(shard, lines_.view().substr(start, end - start));
-        start = end;
-      }
-    });
-    lines_.clear();
-    ends_.clear();
-    jobs_ = 0;
+  /// Shared with the function that waits: see `client_handle::wait_for`.
+  struct state {
+    std::shared_ptr<core::client> client;
+    std::unique_ptr<core::batch_publisher> plain;
+    std::unique_ptr<core::ordered_batch> ordered;  // in place of `plain`
+    std::exception_ptr failure;
+    core::text_buffer lines;
+    std::uint32_t jobs = 0;
+    std::vector<std::pair<std::uint32_t, std::size_t>> ends;  // for each ordered line: its shard, and where it ends
+  };
+
+  static void flush(state& s) {
+    if (s.plain) s.plain->add_lines(s.lines.view(), s.jobs);
+    std::size_t start = 0;
+    for (const auto& [shard, end] : s.ends) {
+      s.ordered->add(shard, s.lines.view().substr(start, end - start));
+      start = end;
+    }
+    s.lines.clear();
+    s.ends.clear();
+    s.jobs = 0;
   }
   /// Does nothing after the first failure.
   template <class Function>
-  void attempt(Function&& function) {
-    if (failure_) return;
-    const gil_released released;
-    try {
-      function();
-    } catch (...) {
-      failure_ = std::current_exception();
-    }
+  void attempt(Function function) {
+    if (failed()) return;
+    through_.wait_for([s = state_, function = std::move(function)] {
+      try {
+        function(*s);
+      } catch (...) {
+        s->failure = std::current_exception();
+      }
+    });
   }
 
-  std::shared_ptr<core::client> client_;
-  std::unique_ptr<core::batch_publisher> plain_;
-  std::unique_ptr<core::ordered_batch> ordered_;  // in place of `plain_`
-  std::exception_ptr failure_;
-  core::text_buffer lines_;
-  std::uint32_t jobs_ = 0;
-  std::vector<std::pair<std::uint32_t, std::size_t>> ends_;  // for each ordered line: its shard, and where it ends
+  const client_handle& through_;
+  std::shared_ptr<state> state_ = std::make_shared<state>();
 };
 
 /// The attribute names of the object that `task.args` returns. Never freed, because they are needed for every job.
@@ -221,31 +232,42 @@ nb::object send_many(const client_handle& self, const line_writer& writer, const
   return b.finish(nb::none());
 }
 
-nb::object send_in_order(const client_handle& self, const nb::iterable& jobs, nb::typed<nb::set, int> duplicates) {
-  const std::shared_ptr<core::client> client = self.get();
-  core::once_batch all(*client);
-  nb::object raised = nb::none();
-  std::exception_ptr failed;
-  try {
+/// A running send_in_order. Shared with the function that waits: see `client_handle::wait_for`.
+struct strict_batch {
+  explicit strict_batch(std::shared_ptr<core::client> through) : client(std::move(through)), jobs(*client) {}
+
+  template <class Function>
+  void attempt(const Function& function) {
     try {
-      for (const nb::handle job : jobs) {
-        const auto line = nb::cast<nb::bytes>(job[0]);
-        const std::string_view text = bytes_view(line);
-        const core::envelope to = nb::cast<const timed_envelope&>(job[1]).now();
-        const gil_released released;
-        all.add(to, text);
-      }
-    } catch (const nb::python_error& error) {
-      raised = nb::borrow(error.value());
+      function();
+    } catch (const std::exception&) {
+      failure = std::current_exception();
     }
-    const gil_released released;
-    all.finish();
-  } catch (const std::exception&) {
-    failed = std::current_exception();
   }
-  const core::once_batch::result sent = all.accepted();
+
+  std::shared_ptr<core::client> client;
+  core::once_batch jobs;
+  std::exception_ptr failure;
+};
+
+nb::object send_in_order(const client_handle& self, const nb::iterable& jobs, nb::typed<nb::set, int> duplicates) {
+  const nb::object iterator = nb::iter(jobs);
+  const auto all = std::make_shared<strict_batch>(self.get());
+  nb::object raised = nb::none();
+  while (!all->failure) {
+    const nb::object job = nb::steal(PyIter_Next(iterator.ptr()));
+    if (!job.is_valid()) {
+      if (PyErr_Occurred() != nullptr) raised = nb::borrow(nb::python_error().value());
+      self.wait_for([all] { all->attempt([&] { all->jobs.finish(); }); });
+      break;
+    }
+    self.wait_for(
+        [all, line = std::string(bytes_view(nb::cast<nb::bytes>(job[0]))),
+         to = nb::cast<const timed_envelope&>(job[1]).now()] { all->attempt([&] { all->jobs.add(to, line); }); });
+  }
+  const core::once_batch::result sent = all->jobs.accepted();
   for (const std::size_t place : sent.duplicates) duplicates.add(place);
-  return struct_class("SentMany")(messages_to_python(sent.messages), python_error_of(failed), raised,
+  return struct_class("SentMany")(messages_to_python(sent.messages), python_error_of(all->failure), raised,
                                   sent.accepted_behind);
 }
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 from leveret import _core
 from leveret._base.clock import monotonic
+from leveret._base.greenlets import yielding
 
 if TYPE_CHECKING:
     from leveret._jobs.connection import Connection
@@ -48,7 +49,7 @@ class Watch(Generic[R]):
     def look(self) -> Row[Any] | None:
         """Return the job's outcome if it has finished. Raises NotFound if no result can come any more."""
         outcomes, message, line = self.place
-        view = self._started().look(outcomes.connection.client())
+        view = yielding(self._started().look, outcomes.connection.client())
         return None if view is None else outcomes.end_in(message, line, view)
 
     def _started(self) -> _core.ResultWatch:

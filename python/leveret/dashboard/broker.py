@@ -7,8 +7,8 @@ import time
 from concurrent.futures import Future, wait
 from typing import TYPE_CHECKING, TypeVar
 
-from leveret import _core
 from leveret._admin.brokers import is_in_process, store_outage
+from leveret._jobs.green_client import client_class
 from leveret._tasks.publishing import connection_of
 from leveret.dashboard.errors import Refused
 
@@ -90,7 +90,7 @@ class Broker:
             return self.ask(question, patience)
 
         def ask(_: Client) -> T:
-            client = _core.Client(url, _DEADLINE, _BATCH)
+            client = client_class(url)(url, _DEADLINE, _BATCH)
             self._apart.add(client)
             try:
                 return question(client)
