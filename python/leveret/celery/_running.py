@@ -130,36 +130,42 @@ class _Attempt:
         with setting(requests, stack), setting(running, task), setting(asked, self.retries):
             try:
                 signals.task_prerun.send(task, **about)
-                self.end = self._call(call)
+                self._call(call)
                 self.tell(self.end)
             finally:
                 signals.task_postrun.send(task, **about, retval=self.end.value, state=self.end.state)
         return self.end
 
-    def _call(self, call: Callable[[], Any]) -> End:
+    def _call(self, call: Callable[[], Any]) -> None:
+        self.end = self._outcome(call)
+        if self.retries and self.end.state != states.RETRY:
+            if self.end.state == states.FAILURE:
+                request = self._request
+                _log.error("Task %s[%s] raised after retry()", request.task, request.id, exc_info=self.end.value)
+            self.end = End(states.RETRY, self.retries[-1][0])
+        elif self._propagate and self.end.state in {states.FAILURE, states.RETRY}:
+            raise self.end.value
+
+    def _outcome(self, call: Callable[[], Any]) -> End:
         request = self._request
         try:
             self._task.before_start(request.id, request.args, request.kwargs)
             with setting(entering, request):
-                end = End(states.SUCCESS, call())
+                return End(states.SUCCESS, call())
         except leveret.JobCancelled:
             raise
         except SystemExit as error:
             if request.is_eager:
                 raise
-            end = End(states.FAILURE, WorkerLostError(f"the task has called sys.exit({error.code!r})"))
-            end.value.__cause__ = error
+            return End(states.FAILURE, _lost_by(error))
         except Exception as error:  # noqa: BLE001 - whatever the task raises
             kinds = ((Retry, states.RETRY), (Ignore, states.IGNORED), (Reject, states.REJECTED))
-            end = End(next((state for kind, state in kinds if _original.is_a(error, kind)), states.FAILURE), error)
-        if self.retries and end.state != states.RETRY:
-            if end.state == states.FAILURE:
-                _log.error("Task %s[%s] raised after retry()", request.task, request.id, exc_info=end.value)
-            return End(states.RETRY, self.retries[-1][0])
-        if self._propagate and end.state in {states.FAILURE, states.RETRY}:
-            self.end = end
-            raise end.value
-        return end
+            return End(next((state for kind, state in kinds if _original.is_a(error, kind)), states.FAILURE), error)
+
+    def forget(self) -> None:
+        """Drop the exceptions. Their tracebacks lead back here, and that circle would keep the task's variables."""
+        self.end = End(self.end.state)
+        self.retries.clear()
 
     def _hook(self, name: str, *args: Any) -> None:
         """Call a hook. In a worker, its exception does not change how the job ends."""
@@ -191,6 +197,12 @@ class _Attempt:
                 _log.error("Task %s[%s] raised unexpected: %r", task.name, request.id, value, exc_info=value)
         if end.state in states.READY_STATES:
             self._hook("after_return", end.state, value, *job, None)
+
+
+def _lost_by(error: SystemExit) -> WorkerLostError:
+    lost = WorkerLostError(f"the task has called sys.exit({error.code!r})")
+    lost.__cause__ = error
+    return lost
 
 
 def _send_failure(task: Any, job: tuple[Any, Any, Any], error: BaseException) -> None:
@@ -329,16 +341,22 @@ def handle(task: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         options = {**own.get("due", {}), "queue": job.queue, "headers": request.headers}
         task.apply_async(tuple(request.args), request.kwargs, **options)
         return None
+    attempt = _Attempt(task, request)
     with _sentry.processing(request), setting(_replacing.started, []):
         try:
-            return _run(task, job, request, is_kept=own.get("passes") or not request.ignore_result)
+            return _run(task, job, request, attempt, is_kept=own.get("passes") or not request.ignore_result)
         except (leveret.RetryAfter, leveret.Waiting) as error:  # not a failure of the span
             again = error
-    raise again
+        finally:
+            attempt.forget()
+    try:
+        raise again
+    finally:
+        del again  # its traceback would keep this frame in a circle
 
 
-def _run(task: Any, job: leveret.CurrentJob, request: Context, *, is_kept: bool) -> Any:
-    """Run an attempt in a worker."""
+def _run(task: Any, job: leveret.CurrentJob, request: Context, attempt: _Attempt, *, is_kept: bool) -> Any:
+    """Run an attempt in a worker. No variable here may hold its exception: see `_Attempt.forget`."""
     if not request.ignore_result and task.track_started:
         _say(task.app, job, End(states.STARTED))
     soft = request.soft_time_limit
@@ -348,32 +366,35 @@ def _run(task: Any, job: leveret.CurrentJob, request: Context, *, is_kept: bool)
         value = function(*request.args, **request.kwargs)
         return _storable(task, value) if is_kept and not attempt.retries else value
 
-    attempt, began = _Attempt(task, request), time.monotonic()
+    began = time.monotonic()
     reports[request.id] = report = Report(job)
     try:
         with setting(joins_denied, process.pool == "prefork"):
-            end = attempt.run(call)
+            attempt.run(call)
     finally:
         if reports.get(request.id) is report:  # its replacement may run in another thread
             del reports[request.id]
+    state = attempt.end.state
     following = attempt.retries[-1][1] if attempt.retries else None
     if following is not None and following["is_new"] and not _replacing.started.get():
         _replacing.replace_by_job(task.app, following)
     if started := _replacing.started.get():
         return _replacing.result_of(started[0])
-    if end.state == states.SUCCESS:
+    if state == states.SUCCESS:
         _log.info("Task %s[%s] succeeded in %.3fs", task.name, request.id, time.monotonic() - began)
-        return sendable(end.value, is_result=True) if is_kept else None
+        return sendable(attempt.end.value, is_result=True) if is_kept else None
     if following is not None:
         raise _again(task, job, attempt.retries[-1][0], following) from attempt.retries[-1][0].exc
-    if end.state in {states.IGNORED, states.RETRY}:
-        return marker(End(end.state, report.last if end.state == states.IGNORED else None))
-    if end.state == states.REJECTED and end.value.requeue and task.acks_late:
+    if state in {states.IGNORED, states.RETRY}:
+        return marker(End(state, report.last if state == states.IGNORED else None))
+    if state == states.REJECTED and attempt.end.value.requeue and task.acks_late:
         mark = {} if task.leveret else {REDELIVERED: True}
         raise leveret.RetryAfter(0, task.app.leveret.args(task.name, *job.args, **job.kwargs | mark), charged=False)
-    note_arguments(end.value)
-    _sentry.failing(end.value, is_expected=end.state == states.REJECTED or isinstance(end.value, tuple(task.throws)))
-    raise end.value
+    note_arguments(attempt.end.value)
+    _sentry.failing(
+        attempt.end.value, is_expected=state == states.REJECTED or isinstance(attempt.end.value, tuple(task.throws))
+    )
+    raise attempt.end.value
 
 
 def _again(task: Any, job: leveret.CurrentJob, retry: Retry, following: _sending.Prepared) -> leveret.RetryAfter:
