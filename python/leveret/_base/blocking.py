@@ -12,6 +12,7 @@ from leveret._base.clock import monotonic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
+    from contextlib import AbstractContextManager
     from types import FrameType
 
 T = TypeVar("T")
@@ -64,6 +65,24 @@ def new_lock() -> threading.Lock:
     """Return a lock for the worker's own threads, which are never green threads."""
     lock: threading.Lock = original("allocate_lock")()
     return lock
+
+
+def holding(lock: threading.Lock) -> AbstractContextManager[object]:
+    """Return what `with` needs for a lock whose holder may yield.
+
+    A lock may be older than gevent's patches, as with `gunicorn --preload`. Waiting for it would stop its holder too.
+    """
+    return _polling(lock) if is_green() and type(lock).__module__ == "_thread" else lock
+
+
+@contextmanager
+def _polling(lock: threading.Lock) -> Generator[None]:
+    while not lock.acquire(blocking=False):
+        time.sleep(_LOOK_AGAIN)
+    try:
+        yield
+    finally:
+        lock.release()
 
 
 class _Thread:
