@@ -15,7 +15,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from leveret._base.blocking import is_green
-from leveret._base.config import PROCESS_NUMBER
+from leveret._base.config import PROCESS_NUMBER, keep_for_process
 from leveret._handlers.observers import flush
 from leveret._jobs.connection import Connection
 from leveret._programs.app_settings import Reporter, SettingsChanged, load_apps
@@ -292,6 +292,7 @@ def _serve(arguments: _Arguments) -> None:
             lines,
         )
         _tell_facts(child, apps, handlers, url)
+        keep_for_process()
         _record_frames_of_crashes()
         if arguments.child == 0 and not arguments.schedules_to and any(has_schedules(app) for app in apps):
             from leveret._admin.retention import DeletingOldDead
