@@ -491,8 +491,8 @@ MUTANTS = (
     RuleMutant(
         "rule 8: a kept step runs again",
         "python/leveret/_workflows/step_functions.py",
-        "    if stored is not None:\n        return _value(steps, name, stored, codec)\n    began = now()\n    with",
-        "    began = now()\n    with",
+        "_codec(steps, name, function)\n    if stored is not None:",
+        "_codec(steps, name, function)\n    if False:",
         rule=8,
     ),
     RuleMutant(
