@@ -17,9 +17,11 @@ import msgspec
 
 from leveret._jobs.step_values import codec_of
 from leveret._jobs.steps_format import Step
+from leveret._types.aliases import expanded, finite, unqualified, unsubscripted
 from leveret._types.class_names import find_class, name_of
-from leveret._types.decoding import UNIONS
-from leveret._types.objects import MOST_CLASSES, is_model, is_object
+from leveret._types.decoding import UNIONS, meaning, readable
+from leveret._types.msgspec_gaps import has_gap, is_structure
+from leveret._types.objects import MOST_CLASSES, fields, is_model, is_object, is_required
 from leveret._types.signature import is_hashable
 
 _PLAIN = {name_of(each): each for each in (int, float, bytes, datetime, time, timedelta, Decimal, Path)}
@@ -53,9 +55,11 @@ def schema_of(annotation: Any) -> Any:
 
 
 def _schema(annotation: Any) -> Any:
-    members = get_args(annotation) if get_origin(annotation) in UNIONS else (annotation,)
     try:
-        schemas, parts = msgspec.json.schema_components(members, schema_hook=_of_other, ref_template="{name}")
+        annotation = finite(expanded(annotation))
+        members = get_args(annotation) if get_origin(annotation) in UNIONS else (annotation,)
+        known = [readable(each) if has_gap(each) else each for each in members]
+        schemas, parts = msgspec.json.schema_components(known, schema_hook=_of_other, ref_template="{name}")
         named = [each | _class(member) for each, member in zip(schemas, members, strict=True)]
         return msgspec.json.decode(msgspec.json.encode({"anyOf": named, "parts": parts})) if all(named) else {}
     except Exception:  # noqa: BLE001 - resolving annotations runs any code
@@ -74,11 +78,21 @@ def _class(annotation: Any) -> dict[str, Any]:
 
 def _of_other(kind: Any) -> dict[str, Any]:
     """Return the schema of a type that msgspec does not know. pydantic accepts more than its own schema says."""
+    if is_structure(meant := unsubscripted(meaning(kind))) and not any(each.key.isdigit() for each in fields(meant)):
+        needed = [each.key for each in fields(meant) if each.parameter and is_required(meant, each)]
+        plain = {each.key: _plain_schema(each.annotation) for each in fields(meant)}
+        return {"type": "object", "properties": plain, "required": needed, **_class(meant)}
     if not is_model(kind) or "root" in kind.model_fields:
-        return {"title": str(kind), **_class(kind)}  # msgspec refuses an empty one
+        return {"title": str(meaning(kind)), **_class(kind)}  # msgspec refuses an empty one
     needed = [name for name, field in kind.model_fields.items() if field.is_required() and not field.validation_alias]
-    fields = {field.alias or name: True for name, field in kind.model_fields.items()}
-    return {"type": "object", "properties": fields, "required": needed, **_class(kind)}
+    keys = {field.alias or name: True for name, field in kind.model_fields.items()}
+    return {"type": "object", "properties": keys, "required": needed, **_class(kind)}
+
+
+def _plain_schema(annotation: Any) -> Any:
+    """Return the schema of a field if it refers to no other schema, or else one that all values fit."""
+    schema: Any = {} if has_gap(annotation) else _schema(unqualified(annotation))
+    return {"anyOf": schema["anyOf"]} if schema.get("parts") == {} else True
 
 
 def described(schema: Any, parts: Any = None, around: tuple[str, ...] = ()) -> str:
@@ -94,8 +108,8 @@ def described(schema: Any, parts: Any = None, around: tuple[str, ...] = ()) -> s
         places = schema.get("prefixItems")
         return f"[{', '.join(map(inner, places))}]" if places else f"[{inner(schema.get('items'))}, …]"
     needed = schema.get("required", ())
-    if fields := schema.get("properties") or dict.fromkeys(needed):
-        members = (f'"{key}"{"" if key in needed else "?"}: {inner(each)}' for key, each in fields.items())
+    if keys := schema.get("properties") or dict.fromkeys(needed):
+        members = (f'"{key}"{"" if key in needed else "?"}: {inner(each)}' for key, each in keys.items())
         return f"{{{', '.join(members)}}}"
     return str(schema.get("format") or schema.get("type") or schema.get("title") or "any")
 

@@ -12,6 +12,7 @@ import typing
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from leveret._types.aliases import expanded
 from leveret._types.batches import batching_of, hints_of_one
 
 if TYPE_CHECKING:
@@ -46,8 +47,17 @@ def is_rearranged(function: Callable[..., Any], count: int, names: Iterable[str]
 
 def hints_of(function: Callable[..., Any]) -> dict[str, Any]:
     """Return the annotations of a function, or of a batch task's job. Those that cannot be evaluated are strings."""
-    hints = _written_hints(function)
+    hints = {name: _expanded(hint) for name, hint in _written_hints(function).items()}
     return hints if batching_of(function) is None else hints_of_one(hints)
+
+
+def _expanded(hint: Any) -> Any:
+    with suppress(Exception):  # an alias can run any code; the worker's warning will have the error
+        try:
+            return expanded(hint)
+        except (NameError, ImportError) as error:
+            return error.name or str(hint)
+    return hint
 
 
 def _written_hints(function: Callable[..., Any]) -> dict[str, Any]:
@@ -59,13 +69,19 @@ def _written_hints(function: Callable[..., Any]) -> dict[str, Any]:
 
 def field_hints_of(kind: type[Any]) -> dict[str, Any]:
     """Return the annotations of a class and its bases. Those that cannot be evaluated are Any."""
+    hints = {name: _expanded(hint) for name, hint in written_field_hints(kind).items()}
+    return {name: Any if isinstance(hint, str) else hint for name, hint in hints.items()}
+
+
+def written_field_hints(kind: type[Any]) -> dict[str, Any]:
+    """Return the annotations of a class and its bases with their aliases. Those that fail are strings."""
     with suppress(Exception):  # annotations can run any code
         return typing.get_type_hints(kind, include_extras=True)
     hints: dict[str, Any] = {}
     for base in reversed(kind.__mro__):
         names = {**vars(base), **getattr(sys.modules.get(base.__module__), "__dict__", {})}
         hints |= {name: _resolved(annotation, names) for name, annotation in _annotations(base).items()}
-    return {name: Any if isinstance(hint, str) else hint for name, hint in hints.items()}
+    return hints
 
 
 def _annotations(owner: Any) -> dict[str, Any]:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from leveret import _core
+from leveret._types.aliases import unfolded
 from leveret._types.objects import class_of
 from leveret._types.packed import KEY, as_lists, is_packed
 
@@ -234,6 +235,7 @@ def _choices(declared: list[Any], *, empty: bool) -> list[Any]:
 def _declared(annotation: Any) -> list[Any]:
     """Return the scalar types that an annotation of an array or a scalar allows."""
     np = numpy()
+    annotation = unfolded(annotation)
     kind, arguments = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
     if isinstance(kind, type) and issubclass(kind, np.generic):
         return [kind]

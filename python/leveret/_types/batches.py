@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import types
 import typing
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
@@ -28,6 +29,8 @@ def with_batching(function: Any, batching: Batching) -> Any:
     )
     functools.update_wrapper(copy, function)
     copy.__kwdefaults__ = function.__kwdefaults__
+    if getattr(function, "__annotate__", None) is None:  # Python 3.14 copies only annotations that are deferred
+        copy.__annotations__ = function.__annotations__
     setattr(copy, _MARK, (copy, batching))
     return copy
 
@@ -50,8 +53,12 @@ def hints_of_one(hints: dict[str, Any]) -> dict[str, Any]:
 
 
 def _element(hint: Any) -> Any:
+    from leveret._types.aliases import unfolded
+
     if isinstance(hint, str) or hint is None or hint is type(None):
         return hint
+    with suppress(Exception):  # an alias can run any code
+        hint = unfolded(hint)
     origin, inner = typing.get_origin(hint), typing.get_args(hint)
     if origin is typing.Annotated:
         return _element(inner[0])

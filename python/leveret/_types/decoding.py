@@ -17,15 +17,16 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from leveret._types.annotations import field_hints_of
+from leveret._types import aliases
 from leveret._types.arrays import as_declared, is_numpy
 from leveret._types.encoding import as_read, is_text, to_builtins
-from leveret._types.objects import MOST_CLASSES, time_class
+from leveret._types.msgspec_gaps import base_of, has_gap, is_structure
+from leveret._types.objects import MOST_CLASSES, extra_items, fields, is_required, time_class
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-UNIONS = {typing.Union, types.UnionType}
+UNIONS = aliases.UNIONS
 
 _PLACE = re.compile(r" - at `(?:key` in `)?\$(.*?)`(?= - at `|$)", re.DOTALL)
 _LOOSE = (int, float, decimal.Decimal, str, bytes, dict, abc.Mapping, Any, object)
@@ -51,7 +52,7 @@ class _Custom(type):
         return True
 
 
-def readable(annotation: Any, known: dict[Any, Any] | None = None) -> Any:
+def readable(annotation: Any, known: dict[Any, Any] | None = None) -> Any:  # noqa: PLR0911 - one for each kind
     """Return the annotation if msgspec can read it, or else an equivalent one for msgspec and `decode_hook`.
 
     The annotation must be resolved. `known` is for recursive calls, because classes may contain themselves.
@@ -60,10 +61,13 @@ def readable(annotation: Any, known: dict[Any, Any] | None = None) -> Any:
         TypeError: If there is no equivalent. Resolving the annotations of a class may also raise other errors.
     """
     known = {} if known is None else known
+    annotation = aliases.expanded(annotation)
+    if has_gap(annotation):
+        return _bridged(annotation, known)
     origin, members = typing.get_origin(annotation), typing.get_args(annotation)
     try:
         msgspec.json.Decoder(annotation)
-    except (TypeError, NameError):
+    except (TypeError, NameError, ImportError):
         if isinstance(annotation, type) and dataclasses.is_dataclass(annotation):
             return known[annotation] if annotation in known else _fields_apart(annotation, known)
         if isinstance(annotation, type) and issubclass(annotation, enum.Enum):
@@ -79,6 +83,52 @@ def readable(annotation: Any, known: dict[Any, Any] | None = None) -> Any:
             raise
         return origin[found]
     return annotation
+
+
+def _bridged(annotation: Any, known: dict[Any, Any]) -> Any:
+    """Return the equivalent of an annotation that msgspec must not get."""
+    if _key(annotation) in known:
+        return known[_key(annotation)]
+    if aliases.unfolded(annotation) is not annotation:
+        return _level_by_level(annotation, known)
+    if is_structure(aliases.unsubscripted(annotation)):
+        return _fields_apart(annotation, known)
+    if (base := base_of(annotation)) is not None:
+        return readable(base, known)
+    found = aliases.mapped(annotation, lambda each: each if each is Ellipsis else readable(each, known))
+    if typing.get_origin(found) in UNIONS and not is_native(found):
+        return _one_of(typing.get_args(found), annotation)
+    msgspec.json.Decoder(found)
+    return found
+
+
+def _key(annotation: Any) -> Any:
+    try:
+        hash(annotation)
+    except TypeError:  # a note of `Annotated` is a list
+        return repr(annotation)
+    return annotation
+
+
+def is_native(annotation: Any) -> bool:
+    """Return whether msgspec itself tells the members of a union apart."""
+    try:
+        if has_gap(annotation):
+            return not isinstance(readable(annotation), _Custom)
+        msgspec.json.Decoder(annotation)
+    except Exception:  # noqa: BLE001 - resolving annotations runs any code
+        return False
+    return True
+
+
+def _level_by_level(annotation: Any, known: dict[Any, Any]) -> _Custom:
+    """Return the reader for an alias that contains itself."""
+    custom = known[_key(annotation)] = _custom(str(annotation), None, annotation)
+    level = readable(aliases.unfolded(annotation), known)
+    containers: Any = types.GenericAlias(list, custom), types.GenericAlias(dict, (str, custom))
+    is_any_json = level == str | int | float | bool | None | containers[0] | containers[1]
+    custom.read = lambda given, hook: given if is_any_json else _converted(given, level, hook)
+    return custom
 
 
 def meaning(annotation: Any) -> Any:
@@ -145,23 +195,45 @@ def _looseness(member: Any) -> int:
     return _LOOSE.index(kind) + 1 if kind in _LOOSE else 0
 
 
-def _fields_apart(kind: type[Any], known: dict[Any, Any]) -> _Custom:
-    """Return the reader for a dataclass. It uses a msgspec structure with the same fields and readable types."""
-    custom = known[kind] = _custom(kind.__name__, None, kind)
-    hints = field_hints_of(kind)
-    fields: list[Any] = []
-    for field in dataclasses.fields(kind):
-        required = field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING
-        if field.init:
-            fields.append((field.name, readable(hints[field.name], known), *([] if required else [msgspec.UNSET])))
-    structure = msgspec.defstruct(kind.__name__, fields, kw_only=True)
+def _fields_apart(annotation: Any, known: dict[Any, Any]) -> _Custom:
+    """Return the reader for a class with fields. It uses a msgspec structure with the same keys and readable types."""
+    kind, variables = aliases.unsubscripted(annotation), aliases.variables_of(annotation)
+    custom = known[_key(annotation)] = _custom(kind.__name__, None, annotation)
+
+    def part(hint: Any) -> Any:
+        return readable(aliases.filled_in(aliases.unqualified(hint), variables), known)
+
+    own = {f"field{place}": each for place, each in enumerate(fields(kind)) if each.parameter is not None}
+    structure = msgspec.defstruct(
+        kind.__name__,
+        [
+            (name, part(each.annotation), msgspec.NODEFAULT if is_required(kind, each) else msgspec.UNSET)
+            for name, each in own.items()
+        ],
+        rename={name: each.key for name, each in own.items()},
+        kw_only=True,
+        **_layout(kind),
+    )
+    parameters = [str(each.parameter) for each in own.values()]
+    extra = extra_items(kind)
+    others = None if extra is None else types.GenericAlias(dict, (str, part(extra)))
 
     def read(given: Any, hook: _Hook) -> Any:
-        values = msgspec.structs.asdict(_converted(given, structure, hook))
-        return kind(**{name: value for name, value in values.items() if value is not msgspec.UNSET})
+        found = msgspec.structs.astuple(_converted(given, structure, hook))
+        values = {name: value for name, value in zip(parameters, found, strict=True) if value is not msgspec.UNSET}
+        if others is not None:
+            values |= _converted({key: each for key, each in given.items() if key not in values}, others, hook)
+        return {key: values[key] for key in given if key in values} if issubclass(kind, dict) else kind(**values)
 
     custom.read = read
     return custom
+
+
+def _layout(kind: Any) -> dict[str, Any]:
+    """Return the options of a msgspec structure that has the same JSON as a class."""
+    if config := getattr(kind, "__struct_config__", None):
+        return {name: getattr(config, name) for name in ("array_like", "forbid_unknown_fields", "tag", "tag_field")}
+    return {"array_like": True, "forbid_unknown_fields": True} if issubclass(kind, tuple) else {}
 
 
 def _custom(name: str, read: Any, meant: Any) -> _Custom:
@@ -209,8 +281,7 @@ def decode_hook(kind: Any, value: Any, read: dict[Any, Any] | None = None) -> An
 def _decoded(annotation: Any, value: Any, hook: _Hook) -> Any:
     origin: Any = typing.get_origin(annotation)
     if origin in _ITERABLES:
-        rows = _converted(value, readable(types.GenericAlias(list, typing.get_args(annotation))), hook)
-        return _ITERABLES[origin](rows)
+        return _ITERABLES[origin](_converted(value, _as_list(annotation), hook))
     if is_numpy(origin or annotation):
         return as_declared(annotation, value)
     if not isinstance(annotation, type):
@@ -224,6 +295,11 @@ def _decoded(annotation: Any, value: Any, hook: _Hook) -> Any:
     if real := time_class(kind):  # msgspec then accepts it for freezegun's classes only
         value = msgspec.convert(value, real)
     return kind(msgspec.convert(value, str)) if is_text(kind) else value
+
+
+@functools.lru_cache(MOST_CLASSES)
+def _as_list(iterable: Any) -> Any:
+    return readable(types.GenericAlias(list, typing.get_args(iterable)))
 
 
 @functools.lru_cache(MOST_CLASSES)

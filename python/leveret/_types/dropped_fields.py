@@ -25,7 +25,10 @@ _log = logging.getLogger("leveret.worker")
 
 def quick_check(decode: Any) -> Callable[[bytes], object] | None:
     """Return what raises for JSON of which a decoder's method may drop a field. None if it drops none."""
-    outline = _outline(shape_of(decode.__self__.type), {})
+    shape = shape_of(decode.__self__.type)
+    if not any(each.has_fields or is_typed_dict(each.kind) for part in shape.nested() for each in part.members):
+        return None
+    outline = _outline(shape, {})
     return None if outline is msgspec.Raw else msgspec.json.Decoder(outline).decode
 
 

@@ -8,6 +8,9 @@ import typing
 from collections import abc
 from typing import Any
 
+from leveret._types import objects
+from leveret._types.aliases import expanded, finite
+
 _PLAIN: dict[object, str] = {
     int: "integer",
     float: "number",
@@ -51,8 +54,16 @@ _DEEPEST = 2
 """Structures are described two levels deep, as in C++, because they may contain themselves."""
 
 
-def type_words(annotation: Any, depth: int = 0) -> str:
+def type_words(annotation: Any) -> str:
     """Return the JSON type of an annotation in words: "integer", "array of string or null"."""
+    try:
+        return _words(annotation, 0)
+    except Exception:  # noqa: BLE001 - an alias can run any code, and a named tuple may contain itself
+        return "anything"
+
+
+def _words(annotation: Any, depth: int) -> str:
+    annotation = finite(expanded(annotation))
     try:
         plain = _PLAIN.get(annotation)
     except TypeError:  # not hashable
@@ -64,9 +75,9 @@ def type_words(annotation: Any, depth: int = 0) -> str:
         return _class_words(annotation, depth)
     arguments = typing.get_args(annotation)
     if origin in {typing.Annotated, typing.Required, typing.NotRequired}:
-        return type_words(arguments[0], depth)
+        return _words(arguments[0], depth)
     if origin in {typing.Union, types.UnionType}:
-        return _joined([type_words(each, depth) for each in arguments])
+        return _joined([_words(each, depth) for each in arguments])
     if origin is typing.Literal:
         return _joined([json.dumps(each, default=str, ensure_ascii=False) for each in arguments])
     return _container_words(origin, arguments, depth)
@@ -77,12 +88,12 @@ def _container_words(origin: Any, arguments: tuple[Any, ...], depth: int) -> str
         arguments = (Any, Any)
     if origin is tuple:
         if len(arguments) == 2 and arguments[1] is Ellipsis:  # noqa: PLR2004 - tuple[int, ...]
-            return f"array of {type_words(arguments[0], depth)}"
-        return f"array [{', '.join(type_words(each, depth) for each in arguments)}]"
+            return f"array of {_words(arguments[0], depth)}"
+        return f"array [{', '.join(_words(each, depth) for each in arguments)}]"
     if origin in _LISTS:
-        return f"array of {type_words(arguments[0], depth)}"
+        return f"array of {_words(arguments[0], depth)}"
     if origin in _MAPS:
-        return f"object of {type_words(arguments[1], depth)}"
+        return f"object of {_words(arguments[1], depth)}"
     return _class_words(origin, depth)
 
 
@@ -94,8 +105,8 @@ def _joined(words: list[str]) -> str:
 
 def _class_words(kind: Any, depth: int) -> str:
     if not hasattr(kind, "__mro__"):  # not a class
-        supertype = getattr(kind, "__supertype__", None) or getattr(kind, "__value__", None)  # NewType, `type X = …`
-        return "anything" if supertype is None else type_words(supertype, depth)
+        supertype = getattr(kind, "__supertype__", None)  # NewType
+        return "anything" if supertype is None else _words(supertype, depth)
     text = _TEXTS.get(f"{kind.__module__}.{kind.__qualname__}")
     if text is None and issubclass(kind, enum.Enum) and len(kind):
         text = _joined([json.dumps(member.value, default=str, ensure_ascii=False) for member in kind])
@@ -109,10 +120,10 @@ def _structure_words(kind: Any, depth: int) -> str:
     if fields is None:
         return "anything"
     if issubclass(kind, tuple):
-        return f"array [{', '.join(type_words(each, depth) for _, each, _ in fields)}]"
+        return f"array [{', '.join(_words(each, depth) for _, each, _ in fields)}]"
     if depth >= _DEEPEST:
         return "object"
-    members = (f"{name}{'' if required else '?'}: {type_words(each, depth + 1)}" for name, each, required in fields)
+    members = (f"{name}{'' if required else '?'}: {_words(each, depth + 1)}" for name, each, required in fields)
     return f"object {{{', '.join(members)}}}"
 
 
@@ -129,8 +140,8 @@ def fields_of(kind: Any) -> list[tuple[str, Any, bool]] | None:
             each.name: each.default is dataclasses.MISSING and each.default_factory is dataclasses.MISSING
             for each in dataclasses.fields(kind)
         }
-    elif typing.is_typeddict(kind):
-        given = {name: _is_required(kind, name, hint) for name, hint in hints.items()}
+    elif objects.is_typed_dict(kind):
+        given = {each.name: objects.is_required(kind, each) for each in objects.fields(kind)}
     elif hasattr(kind, "_field_defaults"):  # a named tuple
         given = dict.fromkeys(kind._fields, True)
     elif hasattr(kind, "__struct_fields__"):  # a msgspec structure
@@ -145,11 +156,3 @@ def fields_of(kind: Any) -> list[tuple[str, Any, bool]] | None:
     if given is None:
         return None
     return [(names.get(name, name), hints.get(name, Any), required) for name, required in given.items()]
-
-
-def _is_required(kind: Any, name: str, hint: Any) -> bool:
-    """Tell whether a TypedDict's key is required. The class does not know this if its annotations are strings."""
-    origin = typing.get_origin(hint)
-    if origin in {typing.Required, typing.NotRequired}:
-        return origin is typing.Required
-    return name in kind.__required_keys__

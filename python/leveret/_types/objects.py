@@ -8,13 +8,15 @@ import enum
 import functools
 import re
 import types
+import typing
 from collections import Counter, abc
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import msgspec
 
-from leveret._types.annotations import field_hints_of
+from leveret._types.aliases import evaluated, expanded, unsubscripted
+from leveret._types.annotations import field_hints_of, written_field_hints
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -56,6 +58,42 @@ def is_object(kind: Any) -> bool:
 def is_typed_dict(kind: Any) -> bool:
     """Return whether a class is a `TypedDict`, also one of typing_extensions, which pydantic needs on Python 3.11."""
     return hasattr(kind, "__required_keys__") and hasattr(kind, "__total__")
+
+
+def extra_items(kind: Any) -> Any:
+    """Return the type of the keys that a `TypedDict` allows in addition to its fields, or None."""
+    if not is_typed_dict(kind) or getattr(kind, "__closed__", False):
+        return None
+    own = getattr(kind, "__extra_items__", typing.Never)
+    if own is None and getattr(kind, "__closed__", None) is False:  # the default before typing_extensions 4.13
+        return None
+    if "NoExtraItems" in repr(own):  # typing and typing_extensions each have one
+        inherited = (extra_items(unsubscripted(base)) for base in getattr(kind, "__orig_bases__", ()))
+        return next((each for each in inherited if each is not None), None)
+    try:
+        own = expanded(evaluated(own, kind))
+    except Exception:  # noqa: BLE001 - annotations can run any code
+        return Any
+    return None if own is typing.Never else own
+
+
+def is_required(kind: Any, field: Field) -> bool:
+    """Return whether a field must have a value. Not for pydantic's models."""
+    if is_typed_dict(kind):  # the class does not know this if its annotations are strings
+        hint = field.annotation
+        if hint is Any and isinstance(text := written_field_hints(kind)[field.name], str) and "NotRequired[" in text:
+            return False
+        origin = typing.get_origin(typing.get_args(hint)[0] if typing.get_origin(hint) is typing.Annotated else hint)
+        return origin is typing.Required or (origin is not typing.NotRequired and field.name in kind.__required_keys__)
+    if hasattr(kind, "__dataclass_fields__"):
+        own = kind.__dataclass_fields__[field.name]
+        return own.default is dataclasses.MISSING and own.default_factory is dataclasses.MISSING
+    if hasattr(kind, "__attrs_attrs__"):
+        return repr(getattr(kind.__attrs_attrs__, field.name).default) == "NOTHING"
+    if hasattr(kind, "__struct_fields__"):
+        defaults = dict(zip(kind.__struct_fields__[::-1], kind.__struct_defaults__[::-1], strict=False))
+        return defaults.get(field.name, msgspec.NODEFAULT) is msgspec.NODEFAULT
+    return field.name not in kind._field_defaults
 
 
 def origin_of(kind: Any) -> Any:

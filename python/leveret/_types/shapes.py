@@ -14,21 +14,26 @@ import types
 import typing
 import uuid
 from collections import abc
+from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
 import msgspec
 
+from leveret._types.aliases import expanded, filled_in, finite, unfolded, unqualified
 from leveret._types.arrays import is_numpy
 from leveret._types.class_names import is_namesake, name_of
-from leveret._types.decoding import UNIONS, decode_hook, meaning, readable
+from leveret._types.decoding import UNIONS, decode_hook, is_native, meaning, readable
+from leveret._types.msgspec_gaps import base_of
 from leveret._types.objects import (
     MOST_CLASSES,
     Real,
+    extra_items,
     fields,
     has_own_code,
     is_model,
     is_object,
+    is_required,
     is_typed_dict,
     origin_of,
     time_class,
@@ -70,7 +75,7 @@ class Shape:
         """What makes a value of its elements. None for other types."""
         kinds = [each.kind for each in self.members if each.kind is not type(None)]
         self.is_union = len(kinds) > 1
-        self.is_ambiguous = self.is_union and set(kinds) != {Real.datetime, str} and not _is_native(self.annotation)
+        self.is_ambiguous = self.is_union and set(kinds) != {Real.datetime, str} and not is_native(self.annotation)
         """Whether the types of a union look alike in JSON. `datetime | str` is a way to have text converted."""
 
     @cached_property
@@ -95,7 +100,8 @@ class Shape:
         if self.members != [self]:
             return "|".join(sorted(each.name for each in self.members))
         own = name_of(self.kind).removeprefix("builtins:") if isinstance(self.kind, type) else "_"
-        parts = [Shape(each).name for each in self._arguments] if self.container or self.has_fields else []
+        arguments = self._arguments if self.container or self.has_fields else ()
+        parts = [Shape(finite(meaning(each))).name for each in arguments]
         return f"{own}[{','.join(parts)}]" if parts else own
 
     @cached_property
@@ -107,17 +113,27 @@ class Shape:
     def at(self) -> dict[str, Shape]:
         """The parts that have an annotation of their own, by their name in JSON or their position."""
         if self.has_fields or is_typed_dict(self.kind):
-            given = dict(zip(getattr(self.kind, "__parameters__", ()), self._arguments, strict=False))
-            return {each.key: shape_of(_filled_in(each.annotation, given)) for each in fields(self.kind)}
+            return {each.key: self._of_field(each.annotation) for each in fields(self.kind)}
         if self.kind is tuple and Ellipsis not in self._arguments:
             return {str(place): shape_of(each) for place, each in enumerate(self._arguments)}
         return {}
+
+    @cached_property
+    def required(self) -> list[str]:
+        """The keys that a `TypedDict` must have."""
+        return [each.key for each in fields(self.kind) if is_required(self.kind, each)]
+
+    def _of_field(self, annotation: Any) -> Shape:
+        given = dict(zip(getattr(self.kind, "__parameters__", ()), self._arguments, strict=False))
+        return shape_of(filled_in(annotation, given))
 
     @cached_property
     def each(self) -> Shape:
         """The other parts."""
         if self.is_open or is_model(self.kind):
             return OPEN
+        if (extra := extra_items(self.kind)) is not None:
+            return self._of_field(extra)
         if self.container is None or self.at:
             return NOTHING
         place = 1 if self.container is dict else 0  # the type of the keys comes first
@@ -128,7 +144,8 @@ class Shape:
         """The keys of a dict."""
         if self.is_open:
             return OPEN
-        return shape_of((*self._arguments, Any)[0]) if self.container is dict and not self.at else _TEXT
+        is_dict = self.container is dict and not is_typed_dict(self.kind)
+        return shape_of((*self._arguments, Any)[0]) if is_dict else _TEXT
 
     @cached_property
     def as_key(self) -> Shape:
@@ -198,19 +215,23 @@ class Shape:
     def _parts(self) -> list[Shape]:
         return [self.keys, self.each, *self.at.values()]
 
-    def confuses_plain_values(self, depth: int = _DEEPEST) -> bool:
+    def nested(self) -> list[Shape]:
+        """Return this shape and those in its containers at any depth, each once."""
+        found: list[Shape] = [self]
+        for shape in found:
+            for part in (part for each in shape.members if each.container for part in each._parts()):  # noqa: SLF001
+                if all(part.annotation != each.annotation for each in found):
+                    found.append(part)
+        return found
+
+    def confuses_plain_values(self) -> bool:
         """Return whether a value of JSON's own types may be read as another type, as text for `UUID | str`."""
-        containers = [each for each in self.members if each.container and depth]
-        return self.is_ambiguous or any(
-            part.confuses_plain_values(depth - 1)
-            for each in containers
-            for part in each._parts()  # noqa: SLF001 - of this class
-        )
+        return any(each.is_ambiguous for each in self.nested())
 
 
 def _unwrapped(annotation: Any) -> tuple[Any, list[Any]]:
     """Return the type behind aliases and `Annotated`, and msgspec's constraints on it."""
-    annotation = meaning(type(None) if annotation is None else annotation)
+    annotation = unfolded(expanded(meaning(type(None) if annotation is None else annotation)))
     origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
     if origin in {typing.Annotated, typing.Required, typing.NotRequired, typing.Final}:
         inner, constraints = _unwrapped(arguments[0])
@@ -223,29 +244,8 @@ def _unwrapped(annotation: Any) -> tuple[Any, list[Any]]:
         or isinstance(annotation, (str, typing.ForwardRef))
     ):
         return Any, []
-    alias: Any = origin or annotation
-    if not isinstance(alias, type):  # NewType, `type X = ...`
-        meant = getattr(alias, "__supertype__", None) or getattr(alias, "__value__", None)
-        if meant is not None:
-            given = dict(zip(getattr(alias, "__type_params__", ()), arguments, strict=False))
-            return _unwrapped(_filled_in(meant, given))
-    return annotation, []
-
-
-def _filled_in(annotation: Any, given: dict[Any, Any]) -> Any:
-    """Return an annotation with types in place of its type variables."""
-    if isinstance(annotation, typing.TypeVar):
-        return given.get(annotation, annotation)
-    variables = getattr(annotation, "__parameters__", ()) if given and typing.get_origin(annotation) else ()
-    return annotation[tuple(given.get(each, each) for each in variables)] if variables else annotation
-
-
-def _is_native(annotation: Any) -> bool:
-    try:
-        msgspec.json.Decoder(annotation)
-    except Exception:  # noqa: BLE001 - resolving annotations runs any code
-        return False
-    return True
+    base = base_of(annotation)
+    return (annotation, []) if base is None else _unwrapped(base)
 
 
 OPEN = Shape(Any)
@@ -258,10 +258,13 @@ def shape_of(annotation: Any) -> Shape:
     """Return the shape of an annotation. One that cannot be read counts as none. Keep it: it is not cached."""
     if annotation is Any:
         return OPEN
-    while typing.get_origin(annotation) in {typing.Required, typing.NotRequired, typing.Final}:
-        annotation = typing.get_args(annotation)[0]
     try:
-        shape = Shape(annotation)
+        annotation = unqualified(expanded(annotation))
+        shape = None
+        if unfolded(annotation) is not annotation:  # all levels of a recursive alias share one shape
+            with suppress(TypeError):  # it is not hashable
+                shape = shape_of_class(annotation)
+        shape = shape or Shape(annotation)
     except Exception:  # noqa: BLE001 - resolving annotations runs any code
         return OPEN
     return shape if not shape.is_open and shape.is_readable else OPEN

@@ -1,0 +1,26 @@
+"""Aliases, `ReadOnly` and `extra_items` as Python 3.11 has them. tests/new_python has Python's own."""
+
+from datetime import date
+from typing import NotRequired, TypeVar
+
+import leveret
+import pytest
+from support.sent_values import DAY, echo_of, travelled
+from typing_extensions import ReadOnly, TypeAliasType, TypedDict
+
+T = TypeVar("T")
+Tree = TypeAliasType("Tree", "T | list[Tree[T]]", type_params=(T,))
+
+
+class Days(TypedDict, extra_items=date):
+    first: ReadOnly[NotRequired[date]]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "around"),
+    [(Tree[date], lambda day: [[day]]), (Days, lambda day: {"first": day}), (Days, lambda day: {"other": day})],
+)
+def test_values_are_converted_and_checked(annotation, around):
+    assert travelled([(annotation, around(str(DAY)))]) == [(around(DAY), around(DAY))]
+    with pytest.raises(TypeError, match="expected date"):
+        echo_of(leveret.App("memory://"), annotation, []).send(around(1))
