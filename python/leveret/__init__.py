@@ -14,8 +14,12 @@ Example:
 
 from typing import TYPE_CHECKING
 
-from leveret import _moved
-from leveret._base import process_one as _process_one  # noqa: F401 # pyright: ignore[reportUnusedImport]
+try:  # These two act when they are imported, and no import in a `try` is lazy.
+    from leveret import _moved
+    from leveret._base import process_one as _process_one  # noqa: F401 # pyright: ignore[reportUnusedImport]
+finally:
+    pass
+
 from leveret._jobs.job import Ended, Job, Jobs, JobState, JobUpdate, Progress
 from leveret._options.limits import Limit, at_most
 from leveret._options.options import Priority, UniqueUntil

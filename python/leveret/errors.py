@@ -6,6 +6,7 @@ Failures of brokers, disks and other programs derive from `Error`. For wrong arg
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING, Any
 
 from leveret._base.errors import (
@@ -80,4 +81,4 @@ class SendManyError(Error):
 
 
 for _error in __all__:
-    globals()[_error].__module__ = __name__  # tracebacks and pickles use this module name
+    getattr(sys.modules[__name__], _error).__module__ = __name__  # tracebacks and pickles use this module name

@@ -8,7 +8,7 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
-__all__ = ["resolve_lazy_imports"]
+__all__ = ["instances_in", "resolve_lazy_imports"]
 
 
 def resolve_lazy_imports(names: dict[str, Any]) -> None:
@@ -26,3 +26,20 @@ def resolve_lazy_imports(names: dict[str, Any]) -> None:
         for name in pending.intersection(names["__loader__"].get_code(names["__name__"]).co_names if pending else ()):
             with suppress(Exception):
                 import_module(name)
+
+
+def _imported(value: Any) -> Any:
+    """Return what a lazy import stands for, or None if it fails. Other values are returned as they are."""
+    if type(value) is not getattr(types, "LazyImportType", None):
+        return value
+    with suppress(Exception):  # the program gets the error if it uses the name
+        return value.resolve()
+    return None
+
+
+def instances_in(module: types.ModuleType, kind: type) -> dict[str, Any]:
+    """Return a module's objects of a class by name. Its lazy imports run only if it has no others."""
+    names = vars(module).copy()
+    if not any(issubclass(type(value), kind) for value in names.values()):  # isinstance would wake lazy objects
+        names = {name: _imported(value) for name, value in names.items()}
+    return {name: value for name, value in names.items() if issubclass(type(value), kind)}

@@ -72,11 +72,11 @@ def load_app(target: str) -> App:
 
 def _name_of_app(target: str, module: ModuleType) -> str:
     """Return the name of a module's app. Raises ValueError if it has none, or several."""
-    apps = {
-        name: value for name, value in vars(module).items() if issubclass(type(value), App)
-    }  # not isinstance: it evaluates lazy objects
-    if "app" in apps:
+    if "app" in vars(module) and issubclass(type(module.app), App):
         return "app"
+    from leveret._base.lazy_imports import instances_in
+
+    apps = instances_in(module, App)
     if len(set(apps.values())) == 1:
         return next(iter(apps))
     found = f"the apps {', '.join(apps)}" if apps else "no leveret.App"

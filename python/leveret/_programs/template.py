@@ -184,6 +184,9 @@ def _begin_multiprocessing() -> None:
         vars(util)["_finalizer_registry"].clear()
         atexit.register(vars(util)["_exit_function"])  # it writes what is left in queues
         vars(util)["_run_after_forkers"]()
+    if forkserver := sys.modules.get("multiprocessing.forkserver"):
+        # Only its parent can use a fork server, so this process must start its own.
+        vars(vars(forkserver)["_forkserver"])["_forkserver_pid"] = None
 
 
 def _begin_child() -> None:

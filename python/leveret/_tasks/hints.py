@@ -33,5 +33,6 @@ def _pydantic_schema(kind: type, _source: Any, handler: Any) -> Any:
 
 for _module in (options, declare):
     vars(_module).update({each.__name__: each for each in _TYPES}, When=When)
-for _name in __all__:
-    globals()[_name].__get_pydantic_core_schema__ = classmethod(_pydantic_schema)
+_DICTIONARIES: tuple[Any, ...] = (DefaultSettings, NativeSettings, SendOptions, TaskSettings)
+for _kind in _DICTIONARIES:
+    _kind.__get_pydantic_core_schema__ = classmethod(_pydantic_schema)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import math
 import re
 import sys
@@ -20,6 +19,7 @@ from leveret._jobs.states import UNSEEN
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.registry import registry_of
 from leveret._tasks.spec import spec_of
+from leveret._types.annotations import signature_of
 from leveret.celery import _flows, _periodic, _running, _walking, signals
 from leveret.celery._abandoned import Abandoned
 from leveret.celery._failures import revoked
@@ -269,7 +269,7 @@ class Broker:
         handler.__module__, handler.__qualname__ = type(task).__module__, name.rpartition(".")[2]
         own = dict(task.leveret or {})
         if own and not _running.overrides(task, "__call__"):  # keys and limits name the task's parameters
-            vars(handler)["__signature__"] = inspect.signature(task.run)
+            vars(handler)["__signature__"] = signature_of(task.run)
         route = routed(app, name, {"queue": getattr(task, "queue", None), "priority": task.priority})
         hard = as_seconds(task.time_limit) or None
         expires = task.expires or app.conf.task_default_expires

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import inspect
 import logging
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import leveret
+from leveret._types.annotations import signature_of
 from leveret.celery import _sending, _sentry, states
 from leveret.celery._failures import End, marker
 from leveret.celery._packing import is_packed, packed, queues, split, unpacked
@@ -197,7 +197,7 @@ def _wants_details(app: Any, errback: Node) -> bool:
     task = app.tasks.get(errback.get("task"))
     if task is None or task.is_bound:
         return False
-    found = inspect.signature(task.run).parameters.values()
+    found = signature_of(task.run).parameters.values()
     positional = [each for each in found if each.kind in {each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD}]
     left = len(positional)
     if not errback["immutable"]:

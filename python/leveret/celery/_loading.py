@@ -12,6 +12,7 @@ from pathlib import Path
 from types import ModuleType, SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
+from leveret._base.lazy_imports import instances_in
 from leveret._handlers.worker_logs import handlers_of
 from leveret._programs.loading import if_in_src
 from leveret._programs.output import OWN_HANDLER
@@ -43,11 +44,11 @@ _log = logging.getLogger("leveret.celery")
 def _app_in(module: ModuleType) -> Any:
     """Return a module's `app` or `celery`, that of its module `celery`, or its only app."""
     for name in ("app", "celery"):
-        if isinstance(found := vars(module).get(name), Celery):
+        if name in vars(module) and isinstance(found := getattr(module, name), Celery):
             return found
     if hasattr(module, "__path__") and (inner := import_if_there(f"{module.__name__}.celery")) is not None:
         return _app_in(inner)
-    return next((each for each in vars(module).values() if issubclass(type(each), Celery)), None)
+    return next(iter(instances_in(module, Celery).values()), None)
 
 
 def find_app(given: dict[str, Any]) -> Any:

@@ -217,6 +217,26 @@ def test_forks_begin_and_end_as_those_of_multiprocessing_and_shared_sockets_are_
     assert all(f"{word} 127.0.0.1 port {port}" in warning for word in ("at", "to"))
 
 
+POOLS = """
+import concurrent.futures, multiprocessing, leveret
+app = leveret.App("sqlite:///jobs.db")
+
+@app.task(max_retries=0)
+def compute() -> int:
+    with concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context("forkserver")) as pool:
+        return pool.submit(abs, -3).result()
+
+compute()
+"""
+
+
+def test_a_job_has_a_process_pool_after_the_import_has_used_the_fork_server(app, tmp_path) -> None:
+    (tmp_path / "shop.py").write_text(POOLS)
+    with preloading(tmp_path) as worker:
+        assert [ask(app, "compute"), ask(app, "compute")] == [3, 3]
+        worker.stop()
+
+
 def test_a_mistake_in_a_preloaded_app_is_printed_once(tmp_path) -> None:
     (tmp_path / "shop.py").write_text("raise OSError('no model')\n")
     with Worker("shop:app", "--preload", "--processes", "3", banner=False, cwd=tmp_path) as worker:

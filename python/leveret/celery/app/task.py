@@ -13,6 +13,7 @@ from importlib import import_module
 from types import MethodType
 from typing import TYPE_CHECKING, Any
 
+from leveret._types.annotations import signature_of
 from leveret.celery import _original, _replacing, _running, _sending, canvas, states
 from leveret.celery._failures import end_of_meta
 from leveret.celery._imports import by_name
@@ -346,7 +347,7 @@ def _next_arguments(task: Task, args: Any, kwargs: Any) -> tuple[Any, Any]:
     request = task.request
     if (args is None) == (kwargs is None):
         return (request.args, request.kwargs) if args is None else (args, kwargs)
-    found = inspect.signature(task.run).parameters.values()
+    found = signature_of(task.run).parameters.values()
     places = {each.name: place for place, each in enumerate(found) if each.kind is each.POSITIONAL_OR_KEYWORD}
     if args is not None:
         old = dict[str, Any](request.kwargs or ())
@@ -406,7 +407,7 @@ def set_up(task: Task, app: Any) -> None:
         with doctor_goes_on():
             raise refusal(f'the async function "{task.name}"', remedy="declare it with @app.leveret.task")
     task.app = app
-    parameters = inspect.signature(task.run, follow_wrapped=False)
+    parameters = signature_of(task.run, typed=False)
 
     @lru_cache  # binding is slow, and a task is sent with few shapes of arguments
     def check(count: int, *names: str) -> None:
