@@ -7,7 +7,6 @@ import builtins
 import json
 import re
 from contextlib import suppress
-from os.path import commonprefix
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, quote_plus
 
@@ -298,6 +297,11 @@ def _cleaner(secrets: set[str]) -> Callable[[Any, bool], Any]:
     return clean
 
 
+def _common_length(secret: str, part: str) -> int:
+    """Return how many characters two texts share at their start. `part` is not the longer one."""
+    return next((place for place, each in enumerate(part) if each != secret[place]), len(part))
+
+
 def _without(text: str, by_start: dict[str, list[str]]) -> str:
     """Return a text without the spellings of secrets, nor the start of a long one."""
     starts = sorted((each for each in by_start if each in text), key=len, reverse=True)
@@ -307,6 +311,5 @@ def _without(text: str, by_start: dict[str, list[str]]) -> str:
     while parts and (found := re.compile("|".join(parts)).search(text, end)):
         start = found.start()
         kept.append(text[end:start])
-        pairs = ([each, text[start : start + len(each)]] for each in by_start[found[0]])
-        end = start + max(len(commonprefix(pair)) for pair in pairs)  # noqa: RUF071 - they are not paths
+        end = start + max(_common_length(each, text[start : start + len(each)]) for each in by_start[found[0]])
     return HIDDEN.join([*kept, text[end:]])

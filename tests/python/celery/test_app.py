@@ -231,6 +231,7 @@ def test_a_module_that_is_not_there_has_a_remedy():
         ("flower", "leveret dashboard"),
     ],
 )
+@pytest.mark.filterwarnings("ignore:.* is multi-threaded, use of fork")  # the threads are those of pytest
 def test_the_command_refuses_with_a_remedy(app, words, remedy, monkeypatch, capsys):
     monkeypatch.setitem(sys.modules, "refusing", SimpleNamespace(app=app))
     monkeypatch.setenv("CELERY_APP", "refusing:app")

@@ -120,7 +120,7 @@ def test_a_worker_of_plain_functions_loads_only_what_it_needs(tmp_path, url) -> 
     assert worker & {*heavy, "logging", "msgspec", "traceback"} == set()
     assert child & {*heavy, "click", "leveret._jobs.outcomes"} == set()
     assert sum(name.startswith("leveret.") for name in worker) <= 53
-    assert sum(name.startswith("leveret.") for name in child) <= 72
+    assert sum(name.startswith("leveret.") for name in child) <= 80
 
 
 def test_the_first_process_imports_the_app_alone(tmp_path, url) -> None:

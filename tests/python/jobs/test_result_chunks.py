@@ -63,7 +63,7 @@ def test_no_message_is_believed_to_have_more_lines_than_one_may_have() -> None:
         b'{"result":1}',
         b"[]",
         b'{"line":1,"res',
-        b'{"line":1,"result":' + b"[" * 100_000 + b"]" * 100_000 + b"}",
+        pytest.param(b'{"line":1,"result":' + b"[" * 2_000_000 + b"]" * 2_000_000 + b"}", id="deeper than the stack"),
         b'{"line":1}',
         b'{"line":1,"count":2}',
     ],
