@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from leveret._base.lazy_imports import instances_in
 from leveret._handlers.worker_logs import handlers_of
 from leveret._programs.loading import if_in_src
-from leveret._programs.output import OWN_HANDLER
+from leveret._programs.output import OWN_HANDLER, log_stream
 from leveret._tasks.publishing import connection_of
 from leveret.celery import signals
 from leveret.celery._forgotten import forgotten_tasks, other_integrations
@@ -107,7 +107,7 @@ def _set_up_logging(conf: Any, level: int, file: str | None, log_format: str) ->
     ):
         logger.setLevel(level)
         if not logger.handlers:
-            logger.addHandler(handler := logging.StreamHandler())
+            logger.addHandler(handler := logging.StreamHandler(log_stream()))
             handler.setFormatter(TaskFormatter(form))
             if log_format == "json":
                 handler.setFormatter(JsonFormatter())
