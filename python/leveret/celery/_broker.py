@@ -215,6 +215,11 @@ class Broker:
             self.declare(native, tasks)
             return native
 
+    def release(self) -> None:
+        """Give up the connection, unless it is that of a Django site."""
+        if self._native is not None and self.find_site is None:
+            connection_of(self._native).release()
+
     def declare(self, native: leveret.App, known: dict[str, Any] | None = None) -> None:
         """Give an app the tasks and the schedules that it does not have yet."""
         with self._lock:

@@ -245,30 +245,34 @@ class Task(Refusing):
             MaxRetriesExceededError: After the last retry, unless `exc` is given. Then that is raised.
             Unsupported: If that is the cause, because each attempt would do its work again and then meet it.
         """
-        if isinstance(cause := exc or sys.exception(), Unsupported):
-            raise cause
-        request = self.request
-        if request.called_directly:
-            raise exc or Retry("Task can be retried")
-        args, kwargs = _next_arguments(self, args, kwargs)
-        most = self.max_retries if max_retries is None else max_retries
-        if most is not None and request.retries + 1 > float(most):
-            text = f"Can't retry {self.name}[{request.id}] args:{tuple(args or ())} kwargs:{kwargs}"
-            raise exc or _original.exception_class(self.MaxRetriesExceededError)(
-                text, task_args=args, task_kwargs=kwargs
-            )
-        if eta is None and countdown is None:
-            countdown = self.default_retry_delay
-        retry = _original.exception_class(Retry)(exc=exc, when=eta or countdown)
-        asked, following = _running.asked.get(), (args, kwargs)
-        if asked is not None:
-            times = {"countdown": countdown, "eta": eta}
-            if request.is_eager and self.app.conf.task_always_eager:
-                self.app.rehearsal.check_send(Signature(self, args, kwargs, options | times))
-            asked.append((retry, following if request.is_eager else self._next_job(args, kwargs, times, options)))
-        if throw:
-            raise retry
-        return retry
+        retry: Retry | None
+        try:
+            if isinstance(cause := exc or sys.exception(), Unsupported):
+                raise cause
+            request = self.request
+            if request.called_directly:
+                raise exc or Retry("Task can be retried")
+            args, kwargs = _next_arguments(self, args, kwargs)
+            most = self.max_retries if max_retries is None else max_retries
+            if most is not None and request.retries + 1 > float(most):
+                text = f"Can't retry {self.name}[{request.id}] args:{tuple(args or ())} kwargs:{kwargs}"
+                raise exc or _original.exception_class(self.MaxRetriesExceededError)(
+                    text, task_args=args, task_kwargs=kwargs
+                )
+            if eta is None and countdown is None:
+                countdown = self.default_retry_delay
+            retry = _original.exception_class(Retry)(exc=exc, when=eta or countdown)
+            asked, following = _running.asked.get(), (args, kwargs)
+            if asked is not None:
+                times = {"countdown": countdown, "eta": eta}
+                if request.is_eager and self.app.conf.task_always_eager:
+                    self.app.rehearsal.check_send(Signature(self, args, kwargs, options | times))
+                asked.append((retry, following if request.is_eager else self._next_job(args, kwargs, times, options)))
+            if throw:
+                raise retry
+            return retry
+        finally:
+            exc = cause = retry = None  # their tracebacks would keep this frame and the task's variables in a circle
 
     def _next_job(self, args: Any, kwargs: Any, times: dict[str, Any], given: dict[str, Any]) -> Any:
         """Prepare the next attempt by `apply_async`, as in Celery. Other options need a new job."""
