@@ -73,3 +73,7 @@ from leveret.job import Job
 print(Job.__name__, "leveret._base.process_one" in sys.modules, JobDead.__module__, SendOptions.__name__)
 """
     assert python(code) == "Job True leveret.errors SendOptions"
+
+
+def test_celery_has_a_default_app():
+    assert python("from leveret.celery import current_app; print(current_app.main)") == "default"

@@ -9,9 +9,13 @@ from typing import TYPE_CHECKING, Any
 from leveret.celery import _state, exceptions, result, schedules, signals, states
 from leveret.celery._refusals import MissingModules, missing_in
 from leveret.celery._state import uuid
-from leveret.celery.app.base import Celery, shared_task
 from leveret.celery.app.task import Task
 from leveret.celery.canvas import Signature, chain, chord, chunks, group, signature, subtask, xmap, xstarmap
+
+try:  # It tells `_state` how to make the default app, and no import in a `try` is lazy.
+    from leveret.celery.app.base import Celery, shared_task
+finally:
+    pass
 
 __all__ = [
     "Celery",
