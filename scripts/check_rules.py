@@ -82,7 +82,7 @@ __init__ waiting
 run
 journal
 replay
-asyncio_support
+async_deadlines asyncio_support
 steps
 waits
 children

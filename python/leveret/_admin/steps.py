@@ -13,7 +13,7 @@ from leveret._admin.jobs import for_people
 from leveret._base.clock import now
 from leveret._base.job_ids import shown_id
 from leveret._jobs.states import UNFINISHED
-from leveret._jobs.steps_format import STEP, UNTIL, WOKEN, entries, read_step
+from leveret._jobs.steps_format import DEADLINE, STEP, UNTIL, WOKEN, entries, read_step
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -55,13 +55,13 @@ class KeptStep(NamedTuple):
 
     name: str
     kind: str
-    """`step`, `receive`, `sleep` or `start`."""
+    """`step`, `receive`, `sleep`, `start` or `timeout`."""
     time: int
     result: bytes
     """As JSON. Empty if it has none."""
     timed_out: bool
     until: int | None
-    """When a sleep ends."""
+    """When a sleep ends, or the deadline of a `job.timeout`."""
     group: Group | None
     began: int | None = None
     """None for a function's step that an earlier release has stored."""
@@ -129,11 +129,12 @@ def steps_of(client: Client, gate: str, limit: int, before: int | None = None) -
     The store sorts them by name, so this reads all: at most 10,000. Only those of the page stay in memory.
     """
     times = {key: at for key, _, _, at in entries(client, gate, STEP)}
-    # Within a millisecond, "turn 9" comes before "turn 10".
-    order = sorted((at, len(key), key) for key, at in times.items() if key.startswith(STEP))
+    # Within a millisecond, "turn 9" comes before "turn 10", and a deadline before its steps.
+    shown = (key for key in times if key.startswith((STEP, DEADLINE)))
+    order = sorted(shown, key=lambda key: (times[key], key.startswith(STEP), len(key), key))
     first = max(0, len(order) - limit) if before is None else before
-    keys = [key for _, _, key in order[first : first + limit]]
-    read = [(key.removeprefix(STEP), at, read_step(value), value) for key, value, at in _values(client, gate, keys)]
+    keys = order[first : first + limit]
+    read = [(key.partition(" ")[2], at, read_step(value), value) for key, value, at in _values(client, gate, keys)]
     ends = [f"ends {step.group}" for _, _, step, _ in read if step.group]
     groups = {group.id: group for group in map(_group, client.read_gates(ends) if ends else ())}
     steps = [
@@ -143,7 +144,7 @@ def steps_of(client: Client, gate: str, limit: int, before: int | None = None) -
             at,
             bytes(step.result),
             step.timed_out,
-            step.until if step.kind == "sleep" else None,
+            step.until if step.kind in {"sleep", "timeout"} else None,
             groups.get(step.group, Group(step.group, step.children, 0, 0)) if step.kind == "start" else None,
         )
         for name, at, step, _ in read
@@ -157,6 +158,8 @@ def _with_times(step: KeptStep, value: bytes, times: Mapping[str, int], groups: 
     """Add when a step began and ended, from the times of its job's entries and the ends of groups."""
     if step.group is not None:
         return step._replace(began=step.time, ended=groups.get(step.group.id) if step.group.children else step.time)
+    if step.kind == "timeout":  # nothing is stored when the job leaves its block
+        return step._replace(began=step.time)
     if step.until is not None:
         ended = times.get(WOKEN + step.name, step.until if step.until <= now() else None)
         return step._replace(began=step.time, ended=ended and max(ended, step.time))

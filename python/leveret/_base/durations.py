@@ -51,6 +51,14 @@ def milliseconds(value: float | timedelta, name: str) -> int:
     return math.ceil(seconds(value, name) * 1000)
 
 
+def signed_milliseconds(value: float | timedelta, name: str) -> int:
+    """Do what `milliseconds` does, and accept a negative duration too."""
+    number = _total_seconds(value, name) if type(value) not in {int, float} else cast("float", value)
+    if not abs(number) <= _LONGEST:
+        raise ValueError(f"{name} must be at most 100 years away, not {value!r}")
+    return math.ceil(number * 1000)
+
+
 def moment(value: Any, name: str) -> int:
     """Return a point in time in milliseconds since 1970, rounded up.
 

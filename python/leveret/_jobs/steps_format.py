@@ -11,6 +11,7 @@ src/message/gates.hpp lists the gates. That of a job's steps has these entries, 
 | `failed NAME⇥timeout N` | the N-th timeout around the step has ended after it, and before the next call |
 | `failed NAME⇥cut N` | for the N-th time, another timer has cancelled calls that begin with this one |
 | `failed NAME⇥after timeouts` | `places`: the call sites of timeouts that had no call, and have led to this one |
+| `timeout NAME` | `until`: the deadline of a `job.timeout` |
 | `until N NAME` | `until`: the deadline of a run's N-th wait for a value or for children, counted from 1; `wants` |
 | `refused NAME` | `wants` and `refused`, as of the last run that was told only values of other types |
 | `ended N NAME` | `timed_out`: whether children were unfinished when a run first found that deadline passed |
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
 
 STEP = "step "
 FAILED = "failed "
+DEADLINE = "timeout "
 UNTIL = "until "
 ENDED = "ended "
 REFUSED = "refused "
@@ -76,7 +78,7 @@ OF_A_NAME = (STEP, *(f"{prefix}1 " for prefix in _NUMBERED))
 _LONGEST_NAME = 255
 """In bytes."""
 
-Kind: TypeAlias = Literal["step", "sleep", "receive", "start"]
+Kind: TypeAlias = Literal["step", "sleep", "receive", "start", "timeout"]
 """The method that has kept a step. `call` keeps a `start`."""
 
 
@@ -95,6 +97,8 @@ class Step(msgspec.Struct, omit_defaults=True):
     timed_out: bool = False
     until: int = 0
     """When a sleep or a wait ends, also that of a `call`, in milliseconds since 1970."""
+    deadline: str = ""
+    """The name of the `job.timeout` that ends a sleep early, or has ended a `receive`."""
     group: str = ""
     """Names the gates of the children. Empty if there are none."""
     children: int = 0
@@ -127,7 +131,7 @@ def check_name(name: object, doing: str) -> None:
     """Raise TypeError or ValueError if this cannot name a step. `doing` is for the message."""
     if not isinstance(name, str):
         raise TypeError(f"cannot {doing}: the first argument must be a name, as str, not {type(name).__name__}")
-    is_text = not any(each < " " or "\ud800" <= each <= "\udfff" for each in name[:_LONGEST_NAME])
+    is_text = name.isprintable() or not any(each < " " or "\ud800" <= each <= "\udfff" for each in name[:_LONGEST_NAME])
     if not (is_text and 0 < len(name.encode(errors="replace")) <= _LONGEST_NAME):
         raise ValueError(
             f"cannot {doing} {name[:50]!r}: a name must have 1 to {_LONGEST_NAME} bytes of text without control "

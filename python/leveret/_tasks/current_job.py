@@ -13,6 +13,7 @@ from leveret._workflows.children import MONTH, Children
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterable
+    from contextlib import AbstractContextManager
     from datetime import datetime, timedelta
 
     from typing_extensions import TypeForm
@@ -297,6 +298,22 @@ class CurrentJob:
         from leveret._workflows.step_functions import step_async
 
         return await self._steps.awaiting("undo", step_async, name, function, args, kwargs)
+
+    def timeout(self, name: str, time: float | timedelta | datetime, /) -> AbstractContextManager[None, None]:
+        """Give the steps, waits and children in a `with` block a stored deadline. Coroutines use a plain `with` too.
+
+        A call that has finished returns its outcome, however late the job goes on. After the deadline, new calls and
+        unfinished waits raise `TimedOut`, and so does a step whose coroutine the deadline has cancelled. If the handler
+        does not catch it, the job is dead. Nothing else is interrupted: not a plain function, a child or an undo.
+
+        Args:
+            name: A name that no step of this run has.
+            time: Seconds, a timedelta, or a datetime with a time zone. The first run decides. It may be in the past.
+
+        Raises:
+            TypeError, ValueError: If the name or the time is invalid. The job is then dead without retries.
+        """
+        return self._steps.timeout(name, time)
 
     def sleep(self, name: str, time: float | timedelta | datetime, /) -> None:
         """Wait without a thread: for seconds or a timedelta, or until a datetime with a time zone.

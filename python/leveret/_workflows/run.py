@@ -21,7 +21,13 @@ if TYPE_CHECKING:
 
 __all__ = ["DOING", "Mistake", "Run"]
 
-DOING = {"step": "run the step", "sleep": "sleep", "receive": "receive", "start": "start the children"}
+DOING = {
+    "step": "run the step",
+    "sleep": "sleep",
+    "receive": "receive",
+    "start": "start the children",
+    "timeout": "set the deadline",
+}
 _SPARE = 0.25
 """Seconds of a worker's grace in which no step begins."""
 _CLOCK_TICK = 10
@@ -49,11 +55,11 @@ class Mistake(Enum):
         "race plain functions inside one step"
     )
     timeout_around_wait = (
-        "waits inside a timeout of asyncio, which does not run while the job is parked; pass timeout=… to the wait"
+        "waits inside a timeout of asyncio, which does not run while the job is parked; use job.timeout instead"
     )
     thread_goes_on = (
         "goes on after a step was cancelled, but the step's plain function still runs in its thread and may succeed; "
-        "put the timeout into that function, or make it a coroutine"
+        "use job.timeout, which lets it finish"
     )
     cancelled_before_steps = (
         "has raised its cancellation before it came to its finished steps, so its undo may miss them; if a deployment "

@@ -15,8 +15,10 @@ from leveret._jobs.job import Job, Jobs
 from leveret._jobs.outcomes import Outcomes
 from leveret._jobs.step_values import codec_of, returned_by
 from leveret._jobs.steps_format import Step, read_step
+from leveret._workflows.async_deadlines import await_in_time
 from leveret._workflows.children import MONTH
 from leveret._workflows.children.groups import Group
+from leveret._workflows.replay.deadlines import check_deadline, earliest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -128,6 +130,7 @@ async def step_async(
     def in_thread() -> tuple[bool, Any]:
         """Store the result here, because the function goes on if its coroutine is cancelled."""
         with steps.inside(name):
+            check_deadline(steps.run, "step", name)  # it may have waited for a thread
             value = function(*args, **kwargs)
         is_result = isinstance(value, Job | Jobs) or not inspect.isawaitable(value)  # awaiting a job waits for its end
         with steps.loop.postponing_timeouts():
@@ -140,6 +143,7 @@ async def step_async(
             if is_stored:
                 return value
         with steps.inside(name):
-            value = await (function(*args, **kwargs) if value is None else value)
+            work, deadline = function(*args, **kwargs) if value is None else value, earliest()
+            value = await (work if deadline is None else await_in_time(steps.run, deadline, name, work))
         with steps.loop.postponing_timeouts():
             return await to_store_thread_or_here(_finish, steps, name, value, codec, began)

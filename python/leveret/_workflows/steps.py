@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from leveret._base.blocking import warn_of_blocking
-from leveret._base.errors import BrokerUnavailable, Error, PublishUnknown, RetryAfter, Waiting
+from leveret._base.errors import BrokerUnavailable, Error, PublishUnknown, Reject, RetryAfter, TimedOut, Waiting
 from leveret._base.worker_failures import is_worker_failure, returning
 from leveret._jobs.steps_format import STEP
+from leveret._workflows.async_deadlines import await_siblings
 from leveret._workflows.asyncio_support.interface import AsyncioSupport
 from leveret._workflows.journal.journal import Journal
 from leveret._workflows.replay.calls import inside_step
+from leveret._workflows.replay.deadlines import Deadline, innermost, within
 from leveret._workflows.replay.decision import Replay
 from leveret._workflows.replay.other_ways import check_end
 from leveret._workflows.run import Run
-from leveret._workflows.waiting import leaves
+from leveret._workflows.waiting import deadline_of, leaves
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Generator
+    from collections.abc import Awaitable, Callable, Coroutine, Generator
+    from datetime import datetime, timedelta
 
     from leveret._core import JobProbe
     from leveret._jobs.steps_format import Kind, Step
@@ -40,6 +44,13 @@ def _run_now(coroutine: Coroutine[Any, None, T]) -> T:
     except StopIteration as end:
         return cast("T", end.value)
     raise AssertionError("the decision on a plain call has suspended")
+
+
+def _is_in_event_loop() -> bool:
+    try:
+        return bool(asyncio.get_running_loop())
+    except RuntimeError:
+        return False
 
 
 class Steps:
@@ -63,6 +74,8 @@ class Steps:
         For a job that must never start twice: all errors of these functions.
         """
         self._going: set[Call] = set()
+        self._unstored: list[Deadline] = []
+        """Those that an exception has left before their first call."""
 
     async def read_ahead(self) -> None:
         """Do what `Journal.read_ahead` does, in a thread."""
@@ -76,10 +89,21 @@ class Steps:
         """Make a call for the method of `CurrentJob` or `Children`. `name` is that of its step."""
         warn_of_blocking(method)
         call = self._admit(method, name, is_async=False)
-        with self.parking(), self._recording(call):
-            if make_error := _run_now(self.replay.decide(call, self.loop)):
-                raise make_error()
-            return operation(self, name, *args)
+        try:
+            with self._recording(call):
+                if (deadline := innermost.get()) is None:
+                    return self._perform(call, operation, args)
+                with deadline.around(call):
+                    deadline.store(self.journal)
+                    return self._perform(call, operation, args)
+        except Waiting as waiting:
+            self.loop.stop(waiting)
+            raise
+
+    def _perform(self, call: Call, operation: Callable[..., T], args: tuple[Any, ...]) -> T:
+        if make_error := _run_now(self.replay.decide(call, self.loop)):
+            raise make_error()
+        return operation(self, call.name, *args)
 
     async def awaiting(self, method: str, operation: Callable[..., Any], name: Any, *args: Any) -> Any:
         """Do what `blocking` does, for a coroutine. An operation that is a plain function runs in a thread."""
@@ -92,7 +116,38 @@ class Steps:
             perform = partial(operation, self, name, *args)
             return await (perform() if inspect.iscoroutinefunction(operation) else self.loop.in_thread(perform))
 
-        return await self.loop.among_branches(call, work, self._recording(call))
+        timed = work if (deadline := innermost.get()) is None else partial(self._await_within, deadline, call, work)
+        return await self.loop.among_branches(call, timed, self._recording(call))
+
+    async def _await_within(self, deadline: Deadline, call: Call, work: Callable[[], Awaitable[Any]]) -> Any:
+        try:
+            with deadline.around(call):
+                if deadline.must_ask_store(self.journal):
+                    await self.loop.to_store_thread(deadline.store, self.journal)
+                deadline.store(self.journal)
+                return await work()
+        except TimedOut as error:
+            for each in deadline.with_outer:
+                if each.name == deadline_of(error) and call.earlier is None:  # a stored failure has had its turn
+                    with self.loop.order.away():
+                        await await_siblings(each, self.loop.stand_still)
+            raise
+
+    @contextmanager
+    def timeout(self, name: str, time: float | timedelta | datetime) -> Generator[None]:
+        """Do what `CurrentJob.timeout` describes."""
+        self.replay.admit("timeout", name)
+        deadline = Deadline(self.run, name, time)
+        if not _is_in_event_loop():  # there the first call stores it, in a thread
+            with self.recording_outage():
+                deadline.store(self.journal)
+        try:
+            with within(deadline):
+                yield
+        except BaseException:
+            if not deadline.is_stored:
+                self._unstored.append(deadline)
+            raise
 
     def _admit(self, method: str, name: Any, *, is_async: bool) -> Call:
         self.replay.admit(method, name)
@@ -194,6 +249,9 @@ class Steps:
 
     def fail(self, error: BaseException) -> str:
         """End a run that has failed. Return why no retry can help, or nothing."""
+        with suppress(Error, ValueError, Reject, RetryAfter):  # the retry's first call meets these too
+            for deadline in self._unstored:
+                deadline.store(self.journal)
         with suppress(*_OUTAGES):  # then the next run raises the failure again, and takes it back
             self.loop.take_back_timeout(error)
             return self.replay.failures.judge(error)

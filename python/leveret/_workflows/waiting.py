@@ -4,12 +4,23 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
-from leveret._base.errors import Waiting
+from leveret._base.errors import TimedOut, Waiting
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-__all__ = ["Wait", "among", "final", "is_final", "is_wait", "leaves", "wait_of"]
+__all__ = [
+    "Wait",
+    "among",
+    "deadline_of",
+    "final",
+    "has_begun",
+    "is_final",
+    "is_wait",
+    "leaves",
+    "of_deadline",
+    "wait_of",
+]
 
 E = TypeVar("E", bound=BaseException)
 
@@ -72,3 +83,19 @@ def final(error: E) -> E:
 def is_final(error: BaseException) -> bool:
     """Return whether `final` has marked an exception, or one in its group."""
     return any("_is_final" in vars(each) for each in leaves(error))
+
+
+def of_deadline(error: E, deadline: str, *, has_begun: bool = True) -> E:
+    """Mark the TimedOut of a `job.timeout`. The marks are stored with the failure."""
+    vars(error).update(_deadline=deadline, _has_begun=has_begun)
+    return error
+
+
+def deadline_of(error: BaseException) -> str:
+    """Return the name of the `job.timeout` that has raised an error, or an empty text."""
+    return str(vars(error).get("_deadline", "")) if isinstance(error, TimedOut) else ""
+
+
+def has_begun(error: BaseException) -> bool:
+    """Return False if a deadline has kept the call that raised an error from beginning."""
+    return bool(vars(error).get("_has_begun", True))

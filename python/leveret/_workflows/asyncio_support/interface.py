@@ -191,6 +191,10 @@ class AsyncioSupport:
                 return
             await asyncio.sleep(0.01)
 
+    async def stand_still(self) -> None:
+        """Wait until no branch is at the store, or on its way to a call."""
+        await self.order.wait(LAST)
+
     async def in_thread(self, operation: Callable[[], Any]) -> Any:
         """Call an operation that blocks. Async middleware that it needs runs in the caller's event loop."""
 

@@ -27,8 +27,9 @@ from leveret._types.signature import is_hashable
 from leveret._workflows.children.descendants import await_descendants, cancelled_children
 from leveret._workflows.children.ends import each_child, read_copy, read_ends, read_few, write_copy
 from leveret._workflows.children.limits import SharedLimit, inherited_headers, shared_limits
-from leveret._workflows.waiting import final
-from leveret._workflows.waits import check_may_wait, deadline, timeout_of
+from leveret._workflows.replay.deadlines import earliest
+from leveret._workflows.waiting import final, of_deadline
+from leveret._workflows.waits import check_may_wait, deadline, due_time, timeout_of
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator
@@ -289,7 +290,8 @@ class Group:
     def _timed_out(self) -> Exception:
         job = self._run.job
         remedy = f"they go on; see why with `leveret jobs why {job.id}`, or give new jobs a longer timeout"
-        return final(TimedOut(f'the children "{self.name}" of "{job.task}" have not all ended in time; {remedy}'))
+        error = final(TimedOut(f'the children "{self.name}" of "{job.task}" have not all ended in time; {remedy}'))
+        return of_deadline(error, block.name) if (block := earliest()) and block.has_passed else error
 
     def _final(self, ends: list[End]) -> Gate:
         """Use ends that cannot change any more, and return a gate that has them."""
@@ -315,8 +317,8 @@ class Group:
         """Raise `Waiting`, unless the deadline of this wait has passed."""
         steps, name = self.steps, self.name
         until = self._until if number == 1 and self._until else deadline(steps, "start", name, number, timeout)
-        if now() < until:
-            raise steps.run.waiting(f'for its children "{name}"', until, self._gate, self.children)
+        if now() < (due := due_time(until)):
+            raise steps.run.waiting(f'for its children "{name}"', due, self._gate, self.children)
 
     def _store_copy(self, key: str, ends: list[End]) -> None:
         if any("\n" in end.task for end in ends):

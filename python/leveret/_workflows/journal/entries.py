@@ -11,7 +11,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from leveret._base.blocking import new_lock
-from leveret._jobs.steps_format import CUT, FAILED, RESULT, STEP, UNTIL, entries, keys_beside
+from leveret._jobs.steps_format import CUT, DEADLINE, FAILED, RESULT, STEP, UNTIL, entries, keys_beside
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterable
@@ -91,7 +91,7 @@ class Entries:
 
     @cached_property
     def totals(self) -> dict[str, int]:
-        """How many `STEP` and `UNTIL` entries earlier runs have stored, their `BYTES`, and those of `RESULT` entries.
+        """How many steps and deadlines (`UNTIL`) earlier runs have stored, their `BYTES`, and those of `RESULT` entries.
 
         It does not change after the first use, so that the run can add what it keeps itself.
         """
@@ -157,8 +157,8 @@ class Entries:
             prefix = key[: key.find(" ") + 1]
             if key not in self.values:
                 self._totals[RESULT if prefix == RESULT else BYTES] += len(value)
-                if prefix in {STEP, UNTIL}:
-                    self._totals[prefix] += 1
+                if prefix in {STEP, UNTIL, DEADLINE}:
+                    self._totals[STEP if prefix == STEP else UNTIL] += 1
             if prefix == STEP:
                 self.times[key.removeprefix(STEP)] = time
             self.values[key] = value

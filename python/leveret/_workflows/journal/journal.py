@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 __all__ = ["Journal"]
 
 _MOST_STEPS = 10_000
-"""Of a job. It may also have that many deadlines of waits."""
+"""Of a job. It may also have that many deadlines of waits and of `job.timeout`."""
 _MOST_BYTES = 256 << 20
 
 
@@ -120,7 +120,7 @@ class Journal:
         """Count a new step or deadline. Raises if the job has too many."""
         with self._counting:
             if self.entries.totals[prefix] + self._added[prefix] >= _MOST_STEPS:
-                what = "steps" if prefix == STEP else "waits"
+                what = "steps" if prefix == STEP else "waits and timeouts"
                 raise self._run.refusal(kind, name, f"a job has at most {_MOST_STEPS:,} {what}; go on in a new job")
             self._added[prefix] += 1
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from leveret._base.errors import JobFailed, TimedOut
 from leveret._jobs.steps_format import STEP
+from leveret._workflows.waiting import has_begun
 
 if TYPE_CHECKING:
     import asyncio
@@ -55,6 +56,8 @@ class Call:
 
     earlier: StoredError | None = None
     """Set if it has failed in an earlier run."""
+    has_begun = False
+    """Whether the decision has let it go on to its operation."""
     has_waited = False
     """Whether it has found that the job has to wait."""
     is_dropped = False
@@ -82,4 +85,5 @@ class Call:
 
     def has_found(self, error: BaseException) -> bool:
         """Return whether an exception is what a wait has found in the store, where later runs find it too."""
-        return self.method in {"call", "receive", "results"} and isinstance(error, JobFailed | TimedOut)
+        is_wait = self.method in {"call", "receive", "results"}
+        return is_wait and isinstance(error, JobFailed | TimedOut) and has_begun(error)

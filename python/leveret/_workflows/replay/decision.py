@@ -13,6 +13,7 @@ Plain and async calls go through `admit`, `decide` and `begin`, in that order. T
 | its name is stored for another kind of call | raises ValueError: dead unless it is caught | `begin` |
 | its result is stored | returns the stored value | `begin` |
 | it is new, and the job is cancelled or the worker is about to stop | ends the run | `begin` |
+| it is new, and its `job.timeout` has passed | raises TimedOut: dead unless it is caught | `begin` |
 | it is new | runs | `begin` |
 
 So a failure is stored only by the next call, and a step that has ended its run by failing is new in the retry.
@@ -32,6 +33,7 @@ from leveret._jobs.steps_format import STEP, check_name
 from leveret._workflows.journal.step_errors import read_error
 from leveret._workflows.replay.calls import inside_step
 from leveret._workflows.replay.catching import Catch
+from leveret._workflows.replay.deadlines import check_deadline
 from leveret._workflows.replay.failures import Failures
 from leveret._workflows.replay.other_ways import check_call
 from leveret._workflows.replay.undos import Undos
@@ -97,9 +99,9 @@ class Replay:
     def admit(self, method: str, name: Any) -> None:
         """Use the name of a call. Raises if the run is over, or the name cannot be used."""
         run = self.run
-        is_again = isinstance(name, str) and name in run.names and self.failures.release(name)
+        is_again = isinstance(name, str) and name in run.names and method != "timeout" and self.failures.release(name)
         self.check_going()
-        if self._seems_last:
+        if self._seems_last and method != "timeout":
             self._seems_last = run.job.last_attempt = False
         asked = sys.exception() if method == "undo" else None
         if isinstance(asked, RetryAfter) and not (run.job.last_attempt and asked.charged and asked.limited):
@@ -151,6 +153,7 @@ class Replay:
             return partial(self._repeat, error, call.name)
         if self.catch.state:
             await loop.at_store(call, self.catch.meet, call)
+        call.has_begun = True
         return None
 
     def _repeat(self, error: StoredError, name: str) -> BaseException:
@@ -176,6 +179,8 @@ class Replay:
             raise run.cancellation()
         if kind == "step" and run.grace_is_short() and inside_step.get() is None and not run.is_ordered:
             raise run.waiting("for another worker, because this one stops", now())
+        if kind != "receive":  # its answer may have come in time
+            check_deadline(run, kind, name)
         journal.reserve(STEP, kind, name)
         journal.add_bytes(kind, name, 0)
         return None

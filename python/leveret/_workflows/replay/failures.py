@@ -24,7 +24,7 @@ from leveret._workflows.journal.entries import lazy_property
 from leveret._workflows.journal.step_errors import StoredError, lost_class, read_entry, with_error
 from leveret._workflows.replay.calls import is_older_sibling, is_within, tick
 from leveret._workflows.run import Mistake, Run
-from leveret._workflows.waiting import leaves
+from leveret._workflows.waiting import deadline_of, leaves
 
 if TYPE_CHECKING:
     from leveret._workflows.journal.journal import Journal
@@ -362,7 +362,7 @@ class Failures:
         """Take back the failures with which the run has ended. If one is final, return why no retry can help."""
         ends = list(leaves(error))
         with self._lock:
-            failures = [each for each in self._by_name.values() if not each.facts.is_found]
+            failures = [each for each in self._by_name.values() if not (each.facts.is_found or deadline_of(each.error))]
         raised = [each for each in failures if any(map(each.is_raised_as, ends))]
         # If several calls have raised one object, it stands for the last one, and for the steps inside that.
         last = {id(each.error): each.call.began for each in raised}
