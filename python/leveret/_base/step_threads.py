@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["start_step", "to_store_thread", "to_store_thread_or_here"]
+__all__ = ["start_step", "store_outcome", "to_store_thread", "to_store_thread_or_here"]
 
 T = TypeVar("T")
 
@@ -59,9 +59,32 @@ async def to_store_thread(function: Callable[..., T], *args: Any) -> T:
 
 
 async def to_store_thread_or_here(function: Callable[..., T], *args: Any) -> T:
-    """Do the same, but block the event loop if there is no thread. A step that has run must not lose its result."""
+    """Do the same, but block the event loop if there is no thread."""
     try:
         started = [_start_at_store(function, *args)]
     except RuntimeError:
         return function(*args)
     return await started.pop()  # in a variable, its exception would keep this frame in a circle
+
+
+async def store_outcome(function: Callable[[], T], abandoned: list[futures.Future[Any]], *, must_run: bool) -> T:
+    """Do what `to_store_thread` does. If the caller is cancelled and the function goes on, it is added to `abandoned`.
+
+    `must_run`: it runs even then, and blocks the event loop if there is no thread.
+    """
+    try:
+        started = [_submit(_STORE_THREADS, "leveret-store", function)]
+    except RuntimeError:
+        if must_run:
+            return function()
+        raise
+    try:
+        return await asyncio.wrap_future(started[0])
+    except asyncio.CancelledError:
+        if not started[0].cancel():
+            abandoned += started
+        elif must_run:
+            abandoned.append(_submit(_STORE_THREADS, "leveret-store", function))
+        raise
+    finally:
+        started.clear()

@@ -64,6 +64,7 @@ RETRY_AFTER = 3
 _log = logging.getLogger("leveret.worker")
 
 _STARTING = frozenset({"call", "call_async", "start", "start_async"})
+_ASYNC_CALLS = frozenset(f"{each}_async" for each in ("call", "receive", "sleep", "start", "step"))
 _WORKERS_BACKOFF = Policy(backoff=(1.0, 300.0))
 """As `retry_policy` of src/handlers/retry.hpp."""
 
@@ -147,6 +148,9 @@ class Handler:
         self._reads_ahead = False
         """Whether journals are read before middleware and handler begin, because a timeout has ended that reading."""
         self.spec = spec = spec_of(task)
+        code = getattr(inspect.unwrap(spec.function), "__code__", None)
+        self._has_steps = code is not None and not _ASYNC_CALLS.isdisjoint(code.co_names)
+        """Whether the function names an async call of a workflow, or a job of this process has made one."""
         self.name = task.name
         self.queue = task.queue
         self.place = spec.place
@@ -210,12 +214,19 @@ class Handler:
                 raise
             finally:
                 job: Any = current.get(None)
-                if job is not None and (steps := job._probe.steps()) is not None:  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - not for users
-                    await steps.loop.finish(raised)
-                    self._warn_of_mistakes(steps)
+                if job is not None and (self._has_steps or job._probe.steps() is not None):  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - not for users
+                    await self._finish(job, raised)
                 del raised  # its traceback would keep this frame in a circle
 
         return call
+
+    async def _finish(self, job: Any, raised: BaseException | None) -> None:
+        self._has_steps = True
+        # A timeout may have kept the handler from all its calls.
+        if job._probe.steps() or import_module("leveret._workflows.steps").Steps.has_timed_out():  # noqa: SLF001 - not for users
+            with suppress(Unsupported):
+                await (steps := job._steps).finish(raised)  # noqa: SLF001 - as above
+                self._warn_of_mistakes(steps)
 
     async def _read_ahead(self) -> None:
         if self._reads_ahead:

@@ -104,6 +104,8 @@ class Step(msgspec.Struct, omit_defaults=True):
     children: int = 0
     only: tuple[str, str] | None = None
     """The queue and the task of an only child, which saves reading the gate `sent`."""
+    blocks: list[tuple[str, str]] = []
+    """The timeouts of asyncio around the call: see leveret._workflows.replay.hidden_outcomes."""
     wants: Any = None
     """The type for which a `receive` asks: see leveret._jobs.wanted. Earlier releases do not store it."""
     refused: int = 0

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import sys
 import time
 from contextvars import ContextVar
 from enum import Enum
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from leveret._base.blocking import new_lock
@@ -15,6 +17,8 @@ from leveret._base.errors import Unsupported, Waiting
 from leveret._workflows.waiting import Wait, among, final, is_wait, wait_of
 
 if TYPE_CHECKING:
+    from concurrent.futures import Future
+
     from leveret._core import Client, JobProbe
     from leveret._jobs.connection import Connection
     from leveret._jobs.steps_format import Kind
@@ -71,6 +75,16 @@ class Mistake(Enum):
     )
 
 
+@cache
+def _advise_job_timeout(task: str) -> None:
+    """Log once for a task. As a `Mistake`, it would fail the tests of programs that treat warnings as errors."""
+    logging.getLogger("leveret.worker").warning(
+        '"%s" has steps in a timeout that is not stored, so a job that goes on late may be dead; use job.timeout',
+        task,
+        extra={"event": "timeout_around_steps"},
+    )
+
+
 class Run:
     """What all parts of a run share. Thread-safe."""
 
@@ -91,12 +105,16 @@ class Run:
         self.never_twice = starts_once and job.last_attempt and job.retry_count == 0
         self.names: set[str] = set()
         """Those of the calls that it has made."""
+        self.waits: set[str] = set()
+        """The same for its waits for children."""
         self.advanced = False
         """Whether it has stored a new step."""
         self.wait: Wait | None = None
         """Of the waits that have reached the handler, the one that is due first."""
         self.halted: BaseException | None = None
         """Set if it must not go on. That decides the outcome, whatever the handler makes of it."""
+        self.abandoned: list[Future[Any]] = []
+        """The threads that may store an outcome, and whose callers were cancelled."""
         self.is_ending = False
         self.slowest_step = 0.0
         """In seconds."""
@@ -158,6 +176,10 @@ class Run:
         if (report := self._progress) is not None:
             self._progress = None
             self.probe.set_progress(report)
+
+    def advise_job_timeout(self) -> None:
+        """Log that another kind of timeout has ended around a call."""
+        _advise_job_timeout(self.job.task)
 
     def halt(self, error: BaseException) -> BaseException:
         """Let no further call begin, and return the exception with which the run ends. The first one counts."""

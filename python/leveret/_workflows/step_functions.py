@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 import msgspec
 
 from leveret._base.clock import now
-from leveret._base.step_threads import to_store_thread_or_here
+from leveret._base.step_threads import store_outcome
 from leveret._jobs.job import Job, Jobs
 from leveret._jobs.outcomes import Outcomes
 from leveret._jobs.step_values import codec_of, returned_by
@@ -146,4 +146,5 @@ async def step_async(
             work, deadline = function(*args, **kwargs) if value is None else value, earliest()
             value = await (work if deadline is None else await_in_time(steps.run, deadline, name, work))
         with steps.loop.postponing_timeouts():
-            return await to_store_thread_or_here(_finish, steps, name, value, codec, began)
+            finish = partial(_finish, steps, name, value, codec, began)
+            return await store_outcome(finish, steps.run.abandoned, must_run=True)

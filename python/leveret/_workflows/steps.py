@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+import msgspec
+
+from leveret._base.awaiting import callers_loop
 from leveret._base.blocking import warn_of_blocking
 from leveret._base.errors import BrokerUnavailable, Error, PublishUnknown, Reject, RetryAfter, TimedOut, Waiting
+from leveret._base.step_threads import store_outcome
 from leveret._base.worker_failures import is_worker_failure, returning
 from leveret._jobs.steps_format import STEP
 from leveret._workflows.async_deadlines import await_siblings
 from leveret._workflows.asyncio_support.interface import AsyncioSupport
 from leveret._workflows.journal.journal import Journal
-from leveret._workflows.replay.calls import inside_step
+from leveret._workflows.replay.calls import Call, inside_step
 from leveret._workflows.replay.deadlines import Deadline, innermost, within
 from leveret._workflows.replay.decision import Replay
 from leveret._workflows.replay.other_ways import check_end
@@ -28,7 +32,6 @@ if TYPE_CHECKING:
 
     from leveret._core import JobProbe
     from leveret._jobs.steps_format import Kind, Step
-    from leveret._workflows.replay.calls import Call
 
 __all__ = ["Steps"]
 
@@ -58,6 +61,8 @@ class Steps:
 
     An *operation*, such as `step` or `sleep`, gets this object and the call's name. It goes on with `Replay.begin`.
     """
+
+    has_timed_out = staticmethod(AsyncioSupport.has_timed_out)
 
     def __init__(self, job: Any, full_id: str, probe: JobProbe, spec: Any) -> None:
         """Create it. Takes and raises what `Run` does."""
@@ -114,10 +119,22 @@ class Steps:
             if make_error := await self.replay.decide(call, self.loop):
                 raise make_error()
             perform = partial(operation, self, name, *args)
-            return await (perform() if inspect.iscoroutinefunction(operation) else self.loop.in_thread(perform))
+            return await (perform() if inspect.iscoroutinefunction(operation) else self._in_thread(call, perform))
 
         timed = work if (deadline := innermost.get()) is None else partial(self._await_within, deadline, call, work)
         return await self.loop.among_branches(call, timed, self._recording(call))
+
+    async def _in_thread(self, call: Call, operation: Callable[[], Any]) -> Any:
+        """Call an operation that blocks. Async middleware that it needs runs in the caller's event loop."""
+
+        def run(loop: asyncio.AbstractEventLoop) -> Any:
+            callers_loop.set(loop)
+            return operation()
+
+        # A new start reads the program's iterable, which may need the timers. It postpones them only for its commit.
+        reads_jobs = call.method == "start" and self.journal.read(call.key) is None
+        with nullcontext() if reads_jobs else self.loop.postponing_timeouts():
+            return await store_outcome(partial(run, asyncio.get_running_loop()), self.run.abandoned, must_run=False)
 
     async def _await_within(self, deadline: Deadline, call: Call, work: Callable[[], Awaitable[Any]]) -> Any:
         try:
@@ -169,6 +186,7 @@ class Steps:
             if call.is_dropped:
                 self.run.names.discard(call.name)
             elif call.name and error not in self.outages:
+                call.blocks = self.loop.blocks(call.name)
                 self.replay.failures.record(call, error)
             raise
         finally:
@@ -228,24 +246,40 @@ class Steps:
 
     def put_step(self, kind: Kind, name: str, members: bytes) -> Step | None:
         """Do what `Journal.put_step` does, and add the timeouts around the caller."""
-        return self.journal.put_step(kind, name, self.loop.with_scopes(members))
+        if blocks := self.loop.blocks(name):
+            members = b'%s,"blocks":%s}' % (members[:-1], msgspec.json.encode(blocks))
+        return self.journal.put_step(kind, name, members)
 
     # The end of the run
+
+    async def finish(self, error: BaseException | None) -> None:
+        """End a coroutine. Raises if it has returned or timed out, and that timeout hides a stored outcome."""
+        await self.loop.finish(error)
+        if self.has_timed_out() and (error is None or type(error) is TimeoutError):
+            call = Call("end", "", (), (), is_async=True)
+            with self.recording_outage(), self.loop.order.calling(call):
+                await self.loop.go_on_from_timeouts(call)
 
     def swallowed(self) -> BaseException | None:
         """Return the error for a handler that has returned although its job has to wait, or past an undo."""
         if self.run.wait is not None:
             return self.run.swallowed_wait()
         error = self.run.halted or self.replay.undos.skipped() or self.catch.swallowed()
-        if error is None and self.journal.classes.found:
+        if error is None and (self.journal.classes.found or self.loop.has_own_loop):
             try:
                 with self.recording_outage():
-                    error = check_end(self.replay.failures, self.journal)
-            except Error as failed:
+                    error = self._other_way()
+            except (Error, RuntimeError) as failed:
                 error = failed
         if (error := error or self.loop.missed_timeout()) is None:
             self.close()
         return error
+
+    def _other_way(self) -> BaseException | None:
+        """Return or raise the error for a handler that a timeout or a missing class has led to its end."""
+        self.replay.failures.check_timeouts(end := Call("end", "", (), ()))
+        _run_now(self.loop.go_on_from_timeouts(end))
+        return check_end(self.replay.failures, self.journal) if self.journal.classes.found else None
 
     def fail(self, error: BaseException) -> str:
         """End a run that has failed. Return why no retry can help, or nothing."""
@@ -263,5 +297,6 @@ class Steps:
             self.replay.failures.close()
             self.replay.undos.close()
             self.loop.close()
+            self.run.abandoned.clear()
             self.outages.clear()
             self._of_functions.clear()

@@ -11,7 +11,7 @@ from leveret._base.clock import now
 from leveret._base.durations import duration, milliseconds, moment
 from leveret._base.errors import ResultMismatch, TimedOut, Unsupported
 from leveret._jobs.step_values import codec_of
-from leveret._jobs.steps_format import REFUSED, STEP, UNTIL, WAKE_UP, WOKEN, Step, entries, first_told, read_step
+from leveret._jobs.steps_format import REFUSED, STEP, UNTIL, WAIT, WAKE_UP, WOKEN, Step, entries, first_told, read_step
 from leveret._jobs.wanted import schema_of
 from leveret._workflows.replay.calls import inside_step
 from leveret._workflows.replay.deadlines import earliest, past_deadline
@@ -59,7 +59,9 @@ def deadline(steps: Steps, kind: Kind, name: str, number: int, timeout: int, *, 
     stored = steps.journal.find(key)
     if stored is None:
         steps.journal.reserve(UNTIL, kind, name)
-        stored = steps.journal.put(key, Step(until=due_time(now() + timeout), wants=wants))
+        # Nothing else is stored of a wait for children.
+        blocks = steps.loop.blocks(f"{name}{WAIT}{number}") if kind == "start" else []
+        stored = steps.journal.put(key, Step(until=due_time(now() + timeout), wants=wants, blocks=blocks))
     return stored.until
 
 

@@ -391,7 +391,7 @@ async def only_waits(job, _child):
     [
         (takes_the_first, "inside one step"),
         (waits_for_the_first, "inside one step"),
-        (limits_a_wait, "to the wait"),
+        (limits_a_wait, "use job.timeout instead"),
         (undoes_gathered_children, ".ends()"),
         (only_waits, None),
     ],

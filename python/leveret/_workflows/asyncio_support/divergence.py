@@ -2,7 +2,7 @@
 
 - A timeout scope that has ended before its first call may or may not have calls. Its call site is stored with the next
   new call. Until a later run has met that call, no new call is the first in such a scope: it times out again.
-- Each step is stored with the scopes around it. A run fails if a new timeout has taken it past such a step.
+- A run fails if a timeout has taken it past a stored outcome: see leveret._workflows.replay.hidden_outcomes.
 
 So a scope without calls binds no run. `Timeouts` repeats the timeouts that have followed a call.
 """
@@ -14,39 +14,25 @@ import time
 from collections import Counter
 from typing import TYPE_CHECKING
 
-import msgspec
-
 from leveret._base.blocking import new_lock
-from leveret._jobs.steps_format import AFTER_TIMEOUTS, STEP
+from leveret._jobs.steps_format import AFTER_TIMEOUTS
 from leveret._workflows.asyncio_support.branches import here
 from leveret._workflows.asyncio_support.replay_order import LAST
-from leveret._workflows.asyncio_support.timeout_scopes import may_be_same, run_scopes, scopes_around
+from leveret._workflows.asyncio_support.timeout_scopes import Scope, Scopes, run_scopes, scopes_around
 from leveret._workflows.asyncio_support.timers import EARLY
 from leveret._workflows.journal.entries import lazy_property
 from leveret._workflows.journal.step_errors import StoredError, with_error
 from leveret._workflows.replay.calls import inside_step, is_older_sibling, is_within
+from leveret._workflows.replay.hidden_outcomes import ANY_SITE, EndedTimeout, StoredOutcomes, may_be_same
 from leveret._workflows.waiting import leaves
 
 if TYPE_CHECKING:
     from leveret._workflows.asyncio_support.replay_order import ReplayOrder
-    from leveret._workflows.asyncio_support.timeout_scopes import Scope
+    from leveret._workflows.asyncio_support.timeouts import Timeouts
     from leveret._workflows.replay.calls import Branch, Call
     from leveret._workflows.replay.decision import Replay
 
-__all__ = ["Divergence", "with_scopes"]
-
-
-class _Enclosed(msgspec.Struct):
-    """The member of a stored step that has its scopes."""
-
-    blocks: list[tuple[str, str]] = []
-    """The call site and the first call of each."""
-
-
-def with_scopes(members: bytes) -> bytes:
-    """Add the caller's scopes to the JSON object of a step."""
-    found = [(each.site, each.first) for each in scopes_around()]
-    return b'%s,"blocks":%s}' % (members[:-1], msgspec.json.encode(found)) if found else members
+__all__ = ["Divergence"]
 
 
 def _follows(call: Call, scope: Scope) -> bool:
@@ -61,11 +47,19 @@ def _follows(call: Call, scope: Scope) -> bool:
 class Divergence:
     """The two rules in one run."""
 
-    def __init__(self, replay: Replay) -> None:
+    def __init__(self, replay: Replay, timeouts: Timeouts) -> None:
         self._run, self._journal, self._failures = replay.run, replay.journal, replay.failures
         self._lock = new_lock()
-        self._ended: list[Scope] = []
-        """Those from which the run has not gone on yet."""
+        self._timeouts = timeouts
+        self._scopes: set[Scopes] = set()
+        """Each event loop that a plain handler makes has its own."""
+        self._ended: dict[Scope, set[str]] = {}
+        """Those from which the run has not gone on yet, each with the calls that have followed it."""
+        self._unhandled: set[Branch] = set()
+        """Where scopes have ended whose TimeoutError no call has seen yet."""
+        self._unseen_ends: list[Scope] = []
+        self._entered: dict[str, list[Scope]] = {}
+        """The scopes in which each call has begun. They may have ended when its outcome is stored."""
         self._repeats: Counter[tuple[Branch, str]] = Counter()
         self._handled: dict[str, BaseException] = {}
         """By the calls with stored call sites that only plain steps have followed: what the handler was handling."""
@@ -79,11 +73,9 @@ class Divergence:
         return {each.removesuffix(AFTER_TIMEOUTS): entry.places for each in names if (entry := earlier(each))}
 
     @lazy_property
-    def _enclosed(self) -> dict[str, list[tuple[str, str]]]:
-        """The scopes of the stored steps."""
-        entries, read = self._journal.entries, msgspec.json.Decoder(_Enclosed).decode
-        entries.read_all(self._run.client)
-        return {name: read(entries.values[STEP + name]).blocks for name in entries.times}
+    def _outcomes(self) -> StoredOutcomes:
+        self._journal.entries.read_all(self._run.client)
+        return StoredOutcomes(self._journal.entries)
 
     def _is_new(self, call: Call) -> bool:
         return call.name not in self._journal.entries.failed and self._journal.read(call.key) is None
@@ -92,38 +84,61 @@ class Divergence:
 
     def is_due(self, call: Call) -> bool:
         """Return whether `go_on` must come before a call."""
-        if call.method != "step":
+        if call.method not in {"step", "end"}:
             self._handled.clear()
-        return bool(call.name and (self._before(call) or self._had_no_timer(call)))
+        if (scopes := run_scopes.get()) is not None:
+            self._scopes.add(scopes)
+        if call.handled is not None:
+            self._add_unseen(call)
+        return bool((self._ended or (scopes.ended if scopes else self._scopes)) and self._before(call))
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the cancellation of a timeout may be on its way."""
+        return bool(self._ended)
 
     def _before(self, call: Call) -> list[Scope]:
         with self._lock:
-            while (scopes := run_scopes.get()) and scopes.ended:
-                if (scope := scopes.ended.popleft()).step in {None, inside_step.get()}:
-                    self._ended.append(scope)
-            self._ended = [each for each in self._ended if not each.may_end]
+            for scopes in self._scopes.copy():
+                while scopes.ended:
+                    self._unhandled.add((scope := scopes.ended.popleft()).branch)
+                    if scope.step in {None, inside_step.get()}:
+                        self._ended[scope] = set()
+            self._ended = {scope: later for scope, later in self._ended.items() if not scope.may_end}
             return [each for each in self._ended if _follows(call, each)]
 
-    def _had_no_timer(self, call: Call) -> bool:
-        """Return whether the handler is handling a timeout that was over at its start. It may have any call site."""
-        error, scopes = call.handled, run_scopes.get()
-        if not (isinstance(error, TimeoutError) and isinstance(error.__context__, asyncio.CancelledError)):
-            return False
-        return not (scopes and scopes.has_timed_out) and self._failures.is_from_outside(error)
+    def _add_unseen(self, call: Call) -> None:
+        """Add a scope if the handler is handling a timeout of which no hook has seen the end."""
+        for error in leaves(call.handled):
+            is_timeout = type(error) is TimeoutError and isinstance(error.__context__, asyncio.CancelledError)
+            if not is_timeout or vars(error.__context__).setdefault("_first_call", call.began) != call.began:
+                continue
+            self._before(call)
+            seen = {each for each in self._unhandled.copy() if is_within(each, call.branch)}
+            self._unhandled -= seen
+            if not seen and ((unseen := self._timeouts.unseen) or self._failures.is_from_outside(error)):
+                scope = Scope((), ANY_SITE)
+                scope.made, scope.ended = (unseen or scope).made, call.began
+                with self._lock:
+                    self._ended[scope] = set()
+                self._unseen_ends.append(scope)
+            return
 
     def go_on(self, call: Call) -> None:
-        """Store the timeouts from which a call goes on. Raise if one has hidden a stored step. Blocks."""
-        self._failures.check_timeouts(call)
+        """Store the timeouts from which a call or the handler's end goes on. Raise if one hides an outcome. Blocks."""
+        scopes = self._before(call)
+        self._failures.check_timeouts(call, [(each.made, each.branch) for each in scopes])
         is_new, known = self._is_new(call), self.ahead.get(call.name, [])
         unused, new = known.copy(), list[str]()
-        if is_new and self._had_no_timer(call):
-            self._check_hidden(call, None)
-        for scope in self._before(call):
+        for scope in scopes:
+            (later := self._ended.get(scope, set[str]())).add(call.name)
             if not scope.first and (same := next((each for each in unused if may_be_same(each, scope.site)), None)):
                 unused.remove(same)
-            elif is_new:
-                self._check_hidden(call, scope)
-                new += [] if scope.first else [scope.site]
+            elif is_new or (len(later) == 1 and self._outcomes.was_unfinished(self._described(scope, later))):
+                timeout = self._described(scope, later)
+                if hidden := self._outcomes.hidden_by(timeout, self._run.names | self._run.waits, is_new=is_new):
+                    raise self._failures.diverge(call, hidden)
+                new += [scope.site] if call.name and not scope.first and scope.site != ANY_SITE else []
             else:  # the run may still meet all steps of that call site
                 continue
             scope.may_end = True
@@ -133,19 +148,17 @@ class Divergence:
         if (known or new) and call.method == "step" and call.handled is not None:
             self._handled[call.name] = call.handled
 
-    def _check_hidden(self, call: Call, scope: Scope | None) -> None:
-        """Raise if a timeout has taken the run past a stored step. None stands for any scope."""
-        for name, scopes in self._enclosed.items():
-            for site, first in () if name in self._run.names else scopes:
-                if scope is None or (scope.first in {"", first} and may_be_same(site, scope.site)):
-                    raise self._failures.diverge(call, name)
-        # An earlier run may have left it in time, and gone on. A call just after the timer is not its `first`.
-        sites = (site for scopes in self._enclosed.values() for site, _ in scopes)
-        if scope is not None and (scope.first or scope.site in sites):
-            times = self._journal.entries.times
-            newest = max(times.values(), default=0)
-            if name := next((each for each, at in times.items() if at == newest and each not in self._run.names), ""):
-                raise self._failures.diverge(call, name)
+    def _described(self, scope: Scope, later: set[str]) -> EndedTimeout:
+        inside = {
+            name: at
+            for at, branch, name in self._timeouts.calls_since(scope.made)
+            if is_within(branch, scope.branch)
+            and (at < scope.ended or is_older_sibling(branch, scope.branch, scope.ended))
+        }
+        if inside:
+            self._run.advise_job_timeout()
+        had_no_time = scope.has_no_time or max(inside.values(), default=0) > scope.ended
+        return EndedTimeout(scope.site, scope.first, inside.keys() - later, later, had_no_time, bool(scope.branch))
 
     def take_back(self, error: BaseException) -> None:
         """Forget the timeout with which the run has ended, as `Failures.judge` does. Blocks."""
@@ -193,9 +206,19 @@ class Divergence:
 
     def enter(self, call: Call) -> None:
         """Record a call in its scopes. Raise if it is in a thread, where `repeat` cannot help. Read its entry first."""
-        for scope in scopes_around():
-            is_new = self._is_new(call)
-            if is_new and not scope.is_repeated and (then := self._owed(scope)):
+        scopes, unseen = scopes_around(), self._timeouts.unseen
+        if unseen is not None and unseen.step == inside_step.get():
+            has_left = any(each.made == unseen.made and _follows(call, each) for each in self._unseen_ends)
+            scopes += [] if has_left else [unseen]
+        for scope in scopes:
+            self._entered[call.name] = scopes
+            if self._is_new(call) and not scope.is_repeated and (then := self._owed(scope)):
                 raise self._failures.diverge(call, then)
             scope.first = scope.first or call.name
-            scope.may_end |= is_new or bool(call.earlier and call.earlier.cancelled_after)
+            scope.may_end |= bool(call.earlier and call.earlier.cancelled_after) and not scope.has_no_time
+            scope.has_stored |= call.earlier is None and not self._is_new(call)
+
+    def blocks(self, name: str) -> list[tuple[str, str]]:
+        """Return the scopes of the caller's call, as they are stored with its outcome."""
+        scopes = [*self._entered.get(name, ()), *scopes_around()]
+        return [(each.site, each.first) for each in dict.fromkeys(scopes)] if scopes else []

@@ -6,19 +6,15 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Any
 
-from leveret._base.awaiting import callers_loop
 from leveret._base.errors import Waiting
 from leveret._base.step_threads import to_store_thread
 from leveret._jobs.steps_format import BEFORE_UNDO, STEP
 from leveret._workflows.asyncio_support.branches import are_others_alive, here, is_raced, left_behind
-from leveret._workflows.asyncio_support.divergence import Divergence, with_scopes
-from leveret._workflows.asyncio_support.postponing import (
-    await_cancellations,
-    await_postponed_timeouts,
-    postponing_timeouts,
-)
+from leveret._workflows.asyncio_support.divergence import Divergence
+from leveret._workflows.asyncio_support.postponing import await_cancellations, await_due_timeouts, postponing_timeouts
 from leveret._workflows.asyncio_support.replay_order import LAST, ReplayOrder
 from leveret._workflows.asyncio_support.running_steps import INTERRUPTIONS, RunningSteps
+from leveret._workflows.asyncio_support.timeout_scopes import run_scopes
 from leveret._workflows.asyncio_support.timeouts import Timeouts
 from leveret._workflows.asyncio_support.timers import timers_around
 from leveret._workflows.replay.calls import Call, inside_step
@@ -38,13 +34,13 @@ class AsyncioSupport:
     """The branches and timeouts of one run. Plain calls come here too: a coroutine may wait for their thread."""
 
     to_store_thread = staticmethod(to_store_thread)
-    with_scopes = staticmethod(with_scopes)
     postponing_timeouts = staticmethod(postponing_timeouts)
 
     def __init__(self, replay: Replay) -> None:
         self.running = RunningSteps(replay)
         self._timeouts = Timeouts(replay)
-        self._divergence = Divergence(replay)
+        self._divergence = Divergence(replay, self._timeouts)
+        self.blocks = self._divergence.blocks
         self._replay, self._run, self._journal = replay, replay.run, replay.journal
         self._failures, self._catch = replay.failures, replay.catch
         self._orders: dict[asyncio.AbstractEventLoop, ReplayOrder] = {}
@@ -57,6 +53,11 @@ class AsyncioSupport:
         loop = asyncio.get_running_loop()
         return self._orders.get(loop) or self._orders.setdefault(loop, ReplayOrder(loop, self._timeouts.holds))
 
+    @property
+    def has_own_loop(self) -> bool:
+        """Whether the handler has made an event loop, whose first timers no hook has seen."""
+        return self._timeouts.unseen is not None
+
     # What the decision needs. leveret._workflows.replay.decision describes it.
 
     async def at_store(self, call: Call, function: Callable[..., object], *args: Any) -> None:
@@ -66,7 +67,7 @@ class AsyncioSupport:
             function(*args)
 
     async def go_on_from_timeouts(self, call: Call) -> None:
-        if self._divergence.is_due(call):
+        if self._divergence.is_due(call) and (call.name or call.method == "end"):
             if call.is_async:
                 await self.order.take(0)  # other branches meet their stored steps
             await self.at_store(call, self._divergence.go_on, call)
@@ -87,7 +88,7 @@ class AsyncioSupport:
                 call.is_dropped = False
         self._divergence.enter(call)
         if call.is_async and self._journal.read(call.key) is None:
-            await await_postponed_timeouts()
+            await await_due_timeouts(one_has_ended=self._divergence.has_ended or self.has_own_loop)
         if call.is_async and call.earlier is not None:
             await self._timeouts.repeat(call, call.earlier, self.order)
         elif not (call.is_async or call.stored_error) and self._timeouts.ahead and self._journal.read(call.key) is None:
@@ -195,14 +196,10 @@ class AsyncioSupport:
         """Wait until no branch is at the store, or on its way to a call."""
         await self.order.wait(LAST)
 
-    async def in_thread(self, operation: Callable[[], Any]) -> Any:
-        """Call an operation that blocks. Async middleware that it needs runs in the caller's event loop."""
-
-        def run(loop: asyncio.AbstractEventLoop) -> Any:
-            callers_loop.set(loop)
-            return operation()
-
-        return await to_store_thread(run, asyncio.get_running_loop())
+    @staticmethod
+    def has_timed_out() -> bool:
+        """Return whether a timeout has ended in the caller's job."""
+        return bool((scopes := run_scopes.get()) and scopes.has_timed_out)
 
     def stop(self, waiting: Waiting) -> None:
         """Do what `Run.stop` does, and add the waits of other branches."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from concurrent.futures import Future
 from contextlib import contextmanager
 from functools import partial
@@ -56,11 +57,15 @@ def postpone(scope: Scope, handle: asyncio.Handle, fire: Callable[[], object]) -
     check()
 
 
-async def await_postponed_timeouts() -> None:
-    """Let the postponed timers around the caller fire, so that no step begins after its deadline."""
-    for scope in scopes_around():
+async def await_due_timeouts(*, one_has_ended: bool) -> None:
+    """Let the timers around the caller fire if they are due, so that no step begins after its deadline."""
+    scopes = scopes_around()
+    if one_has_ended or (scopes and min(each.when for each in scopes) <= time.monotonic()):
+        await await_cancellations()
+    for scope in scopes:
         if scope.overdue is not None:
             await asyncio.wrap_future(scope.overdue)
+            await asyncio.sleep(0)  # anyio puts off the cancellation of a task whose future has just got its result
 
 
 async def await_cancellations() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import time
 import weakref
 import zlib
 from collections import deque
@@ -11,7 +12,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from leveret._workflows.asyncio_support.branches import here
-from leveret._workflows.replay.calls import inside_step, tick
+from leveret._workflows.replay.calls import NO_TIME, inside_step, tick
 
 if TYPE_CHECKING:
     import asyncio
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
     from types import CodeType
 
-__all__ = ["Scope", "Scopes", "may_be_same", "run_scopes", "scopes_around", "stack_of"]
+__all__ = ["Scope", "Scopes", "run_scopes", "scopes_around", "stack_of"]
 
 run_scopes: ContextVar[Scopes | None] = ContextVar("leveret.scopes", default=None)
 """Set once the handler's task has made a timer or another task."""
@@ -50,12 +51,6 @@ def site_of(stack: Stack) -> str:
     return " ".join(f"{zlib.crc32(ascii(each).encode()):x}" for each in (names, codes, lines))
 
 
-def may_be_same(one: str, other: str) -> bool:
-    """Compare two call sites. After a deployment has changed one of their functions, the lines say nothing."""
-    mine, its = one.split(), other.split()
-    return one == other or (mine[0] == its[0] and mine[1] != its[1])
-
-
 class Scope:
     """What a task, and the tasks below it, do while one of its timers is set."""
 
@@ -67,7 +62,7 @@ class Scope:
     first = ""
     """The name of its first call."""
     may_end = False
-    """Whether it is known that no earlier run has got through it."""
+    """Whether it is known to hide no stored outcome."""
     is_repeated = False
     """Whether a call waits for its end, because an earlier run has not come to any call in it."""
     has_stored = False
@@ -75,23 +70,29 @@ class Scope:
     overdue: Future[None] | None = None
     """Made when its timer is postponed, and set after that has had its turn."""
 
-    def __init__(self, stack: Stack) -> None:
+    def __init__(self, stack: Stack, site: str = "") -> None:
         self.storing: set[object] = set()
         """Has a member for each result that is being stored in it."""
-        self.stack = stack
+        self.made, self.began = tick(), time.monotonic()
+        self.stack, self._site = stack, site
         self.branch = here()
         self.step = inside_step.get()
 
     @cached_property
     def site(self) -> str:
         """What later runs know it by."""
-        return site_of(self.stack)
+        return self._site or site_of(self.stack)
 
     @property
     def is_open(self) -> bool:
         """Whether the task is still in it."""
         handle = self.handle and self.handle()
         return not (self.ended or handle is None or handle.cancelled())
+
+    @property
+    def has_no_time(self) -> bool:
+        """Whether it was over, or nearly so, when it began."""
+        return self.when - self.began < NO_TIME
 
     def end(self) -> None:
         """Record that it has timed out."""

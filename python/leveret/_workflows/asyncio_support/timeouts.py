@@ -20,10 +20,11 @@ from typing import TYPE_CHECKING, Any
 from leveret._jobs.steps_format import CUT, TIMEOUT
 from leveret._workflows.asyncio_support.branches import adopt, here
 from leveret._workflows.asyncio_support.internals import check_internals
-from leveret._workflows.asyncio_support.timeout_scopes import run_scopes, scopes_around
+from leveret._workflows.asyncio_support.timeout_scopes import Scope, run_scopes, scopes_around
 from leveret._workflows.asyncio_support.timers import EARLY, Timer, drop_timer, observe, timer_or, timers_around, watch
 from leveret._workflows.journal.entries import lazy_property
 from leveret._workflows.replay.calls import Call, is_within, tick
+from leveret._workflows.replay.hidden_outcomes import ANY_SITE
 from leveret._workflows.waiting import final
 
 if TYPE_CHECKING:
@@ -55,6 +56,8 @@ class Timeouts:
         self._tasks: weakref.WeakSet[asyncio.Task[Any]] = weakref.WeakSet()
         self._unseen_timer: Timer | None = None
         """Stands for the timers that were set before their loop was watched."""
+        self.unseen: Scope | None = None
+        """Their scope."""
         self._owed: dict[str, tuple[StoredError, float, Branch]] = {}
         """Each with the time until which it is waited for."""
         self._met: set[str] = set()
@@ -70,6 +73,7 @@ class Timeouts:
             self._unseen_timer = Timer()
             for task in asyncio.all_tasks():
                 self._observe(task, adopt(task))
+            self.unseen = Scope((), ANY_SITE)
         self._observe(asyncio.current_task(), here())
         self._end_due(asyncio.current_task())
 
@@ -83,6 +87,10 @@ class Timeouts:
         scopes = run_scopes.get()
         for depth, task in enumerate((scopes.task if scopes else None, *(each.task for each in branch))):
             self._observe(task() if task else None, branch[:depth])
+
+    def calls_since(self, at: int) -> list[tuple[int, Branch, str]]:
+        """Return the tick, the branch and the name of each call after a tick."""
+        return self._calls[bisect(self._calls, at, key=lambda each: each[0]) :]
 
     def _observe(self, task: Any, branch: Branch) -> None:
         if task is None or task in self._tasks:
@@ -112,7 +120,7 @@ class Timeouts:
             return True
         names = [
             name
-            for _, its, name in self._calls[bisect(self._calls, since, key=lambda each: each[0]) :]
+            for _, its, name in self.calls_since(since)
             if its == branch or (is_within(its, branch) and its[len(branch)].made > since)
         ]
         if names:
@@ -239,6 +247,6 @@ class Timeouts:
             if not (at_end and branch):  # the handler need not wait for that task
                 why = f'a timeout has led an earlier run of the job to "{entry.then}"'
                 why += ", and this run would take another way, because kept steps take no time"
-                remedy = "put all that takes time inside the timeout into steps"
+                remedy = "use job.timeout for new jobs, and put all that takes time inside it into steps"
                 return final(RuntimeError(f"cannot go on: {why}; {remedy}"))
         return None

@@ -199,7 +199,8 @@ def _call_soon(loop: Any, set_soon: Any, callback: Any, *args: Any, context: Any
     if not isinstance(owner, asyncio.Timeout):
         return set_soon(callback, *args, context=context)
     timer = _counted(callback, args)
-    return _register(loop, timer, 0, partial(set_soon, *((callback, *args) if timer.owner is None else (timer.fire,))))
+    given = (callback, *args) if timer.owner is None else (timer.fire,)
+    return _register(loop, timer, 0, partial(set_soon, timer.on_due, *given))
 
 
 def watch(loop: Any) -> bool:

@@ -114,13 +114,16 @@ def _send(steps: Steps, name: str, jobs: Iterable[Any], carrying: Callable[[Any]
         only = None if children else (one.envelope.queue, spec.name)
         children += 1
     if children == 0:
-        return steps.journal.put(STEP + name, Step("start"))
-    stored = Step("start", group=sender.group(), children=children, until=until, only=only)
+        return steps.journal.put(STEP + name, Step("start", blocks=steps.loop.blocks(name)))
+    stored = Step(
+        "start", group=sender.group(), children=children, until=until, only=only, blocks=steps.loop.blocks(name)
+    )
     for copy in _take_copies(steps):
         sender.keep(*copy)
     steps.journal.version.store()
     steps.catch.protect(name, stored.group)
-    status, detail = sender.finish(STEP + name, steps.loop.with_scopes(msgspec.json.encode(stored)))
+    with steps.loop.postponing_timeouts():
+        status, detail = sender.finish(STEP + name, msgspec.json.encode(stored))
     _check_opening(steps.run, name, status, detail)
     return stored if status == "opened" else read_step(detail)
 
@@ -255,6 +258,7 @@ class Group:
         """Return the gate of the ends when all children have ended."""
         number = number or next(self.waits)
         check_may_wait(self.steps, "wait for children")
+        self.steps.run.waits.add(f"{self.name}{WAIT}{number}")
         with self.steps.catch.waiting(f"{self.name}{WAIT}{number}", self._group):
             gate = self._gate_of_ends(timeout, number)
             if gate.failed and self.steps.catch.is_on:
@@ -282,6 +286,8 @@ class Group:
             self._unless_cancelled(gate)
             raise self._timed_out()
         self._unless_cancelled(gate)
+        if not self._until and steps.loop.blocks(f"{self.name}{WAIT}{number}"):
+            deadline(steps, "start", self.name, number, limit)  # so that no later run times out past these children
         if few is not None and gate.sealed and gate.failed == sum(end.failed for end in few):
             self._few = few
             self._store_copy(key, few)
@@ -386,7 +392,7 @@ class Later:
 
     async def _values(self, read: Callable[[Iterator[Any]], Any]) -> Any:
         group, number = self._group, next(self._group.waits)
-        name = f"{group.name}{WAIT}{number}"
+        group.steps.run.waits.add(name := f"{group.name}{WAIT}{number}")
         return await group.steps.awaiting("results", lambda *_: read(self._wait(self._timeout, number)), name)
 
     def __await__(self) -> Generator[Any, None, list[Any]]:

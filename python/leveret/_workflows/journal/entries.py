@@ -91,7 +91,7 @@ class Entries:
 
     @cached_property
     def totals(self) -> dict[str, int]:
-        """How many steps and deadlines (`UNTIL`) earlier runs have stored, their `BYTES`, and those of `RESULT` entries.
+        """How many steps and deadlines earlier runs have stored, their `BYTES`, and those of `RESULT` entries.
 
         It does not change after the first use, so that the run can add what it keeps itself.
         """

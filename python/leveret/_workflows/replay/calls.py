@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 
     from leveret._workflows.journal.step_errors import StoredError
 
+NO_TIME = 0.05
+"""Seconds. If a timeout gives its calls less, it is not they or the store that are too slow."""
+
 tick = itertools.count(1).__next__
 """Orders the events of this process."""
 
@@ -56,6 +59,8 @@ class Call:
 
     earlier: StoredError | None = None
     """Set if it has failed in an earlier run."""
+    blocks: Sequence[tuple[str, str]] = ()
+    """Once it has failed: the timeouts around it, as they are stored."""
     has_begun = False
     """Whether the decision has let it go on to its operation."""
     has_waited = False

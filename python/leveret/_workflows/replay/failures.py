@@ -12,6 +12,7 @@ import asyncio
 import inspect
 import time
 from collections import Counter
+from concurrent import futures
 from enum import IntEnum
 from typing import TYPE_CHECKING
 
@@ -22,19 +23,18 @@ from leveret._base.errors import BrokerUnavailable, JobFailed, SoftTimeLimit, Ti
 from leveret._jobs.steps_format import AFTER_TIMEOUTS, FAILED
 from leveret._workflows.journal.entries import lazy_property
 from leveret._workflows.journal.step_errors import StoredError, lost_class, read_entry, with_error
-from leveret._workflows.replay.calls import is_older_sibling, is_within, tick
+from leveret._workflows.replay.calls import NO_TIME, is_older_sibling, is_within, tick
 from leveret._workflows.run import Mistake, Run
 from leveret._workflows.waiting import deadline_of, leaves
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from leveret._workflows.journal.journal import Journal
-    from leveret._workflows.replay.calls import Call
+    from leveret._workflows.replay.calls import Branch, Call
     from leveret._workflows.replay.catching import Catch
 
 __all__ = ["Failures"]
-
-_NO_TIME = 0.05
-"""Seconds. If a timeout gives a call less, it is not the store that is too slow."""
 
 
 class _Hold(IntEnum):
@@ -57,7 +57,7 @@ class _Failure:
         self.call = call
         self.error = error
         self.tick = tick()
-        self.had_no_time = time.monotonic() - call.began_at < _NO_TIME
+        self.had_no_time = time.monotonic() - call.began_at < NO_TIME
         self._tasks = [task for each in call.branch if (task := each.task and each.task())]
         self.is_cancelled = isinstance(error, asyncio.CancelledError)
         self.timer = next((each for each in call.timers if each.has_fired and self.is_cancelled), None)
@@ -67,6 +67,7 @@ class _Failure:
             timeout=0 if self.timer is None else call.timers.index(self.timer) + 1,
             is_found=call.has_found(error),
             was_last=was_last,
+            blocks=[*call.blocks],
         )
         self.hold = _Hold.NOTHING
         """In this run."""
@@ -241,14 +242,19 @@ class Failures:
                     if hold is _Hold.STEPS and self._by_name.get(failure.call.name) is failure:
                         self._held[hold].add(failure)
 
-    def check_timeouts(self, then: Call) -> None:
-        """Raise if a timeout has ended a call before it had its entry, unless that entry is a cancellation too."""
+    def check_timeouts(self, then: Call, ended: Sequence[tuple[int, Branch]] = ()) -> None:
+        """Raise if a timeout has ended a call that has an outcome. `ended` has when and where timeouts had begun."""
         with self._writing:
             with self._lock:
                 found = list(self._held[_Hold.NOTHING])
             cuts = [each for each in found if isinstance(each, _Cut)]
             for failure in found:
-                if failure.timer is not None or any(each.has_ended(failure) for each in cuts):
+                is_inside = any(at < failure.tick and is_within(failure.call.branch, its) for at, its in ended)
+                if (
+                    failure.timer
+                    or (failure.is_cancelled and is_inside)
+                    or any(each.has_ended(failure) for each in cuts)
+                ):
                     self._check_timeout(failure, then)
 
     def _check_timeout(self, failure: _Failure, then: Call) -> None:
@@ -264,14 +270,19 @@ class Failures:
             if failure.had_no_time and not may_read_ahead:  # as an outage, it would be retried forever
                 raise self.diverge(then, call.name)
             raise BrokerUnavailable(f'cannot read what is kept of "{call.name}": a timeout of the handler came first')
+        elif self._run.abandoned:  # this run may have stored it
+            futures.wait(self._run.abandoned.copy())
+            if self._run.client.read_entries(self._run.gate, [call.key])[0]:
+                raise self.diverge(then, call.name)
 
     def diverge(self, call: Call, stored: str) -> RuntimeError:
         """Return the error that this call and all later ones raise. A retry may be faster."""
+        self._run.advise_job_timeout()
+        goal = f'"{call.name}"' if call.name else "the end of the handler"
         error = RuntimeError(
-            f'cannot go on to "{call.name}": an earlier run of the job has come to "{stored}", and this run would take '
-            "another way, because a timeout has ended in only one of them; put all that takes time inside the timeout "
-            "into steps, or move the timeout into the step's function. For a fixed deadline, use asyncio.timeout_at "
-            "directly around the step"
+            f'cannot go on to {goal}: an earlier run of the job has come to "{stored}", and this run would take '
+            "another way, because a timeout has ended in only one of them; replace that timeout by "
+            "job.timeout(name, seconds), and replay the job"
         )
         call.is_dropped = True
         self.record_outage(AFTER_TIMEOUTS, error)
