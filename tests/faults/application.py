@@ -7,6 +7,7 @@ import json
 import os
 import signal
 import time
+import zlib
 from contextlib import contextmanager, suppress
 from itertools import combinations
 from pathlib import Path
@@ -317,7 +318,8 @@ class Site:
             if "children" in features:
                 keep("children", self._run_children([with_load(each, features) for each in planned["children"]]))
             if "sleep" in features:
-                job.sleep("sleep", 0.3)
+                keep("paid by", self._pay_in_time(name, effect))
+                self._sleep(name)
                 keep("sleep", None)
             if "receive" in features:
                 keep("told", job.receive("go"))
@@ -355,6 +357,26 @@ class Site:
             return leveret.current_job().step("charge", charge)
         except ValueError:
             return leveret.current_job().undo("undo", effect, "undo")
+
+    @staticmethod
+    def _pay_in_time(name: str, effect: Callable[[str], str]) -> str:
+        """Pay within a deadline, which has passed in all later runs. For some jobs it is too short, or nearly so."""
+        job = leveret.current_job()
+        try:
+            with job.timeout("payment", (0, 0.005, 0.25)[zlib.crc32(name.encode()) % 3]):
+                return "card-" + job.step("card", effect, "card")
+        except leveret.TimedOut:
+            return "invoice-" + job.step("invoice", effect, "invoice")
+
+    @staticmethod
+    def _sleep(name: str) -> None:
+        """Wait for a moment. For half of the jobs, it is a deadline that wakes them."""
+        job = leveret.current_job()
+        if zlib.crc32(name.encode()) % 2:
+            job.sleep("sleep", 0.3)
+            return
+        with suppress(leveret.TimedOut), job.timeout("pause", 0.3):
+            job.sleep("sleep", 86_400)
 
     def _run_children(self, children: list[Planned]) -> list[str]:
         def calls() -> Iterator[Any]:

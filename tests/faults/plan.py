@@ -129,7 +129,7 @@ FEATURES = {
     "steps": Feature(0.2, needs="sql", excludes=_OTHER_TASKS, most=20),
     "undo": Feature(0.15, needs="sql", excludes=_OTHER_TASKS, most=20),
     "children": Feature(0.2, needs="sql", excludes=f"{_OTHER_TASKS} order", most=6),
-    "sleep": Feature(0.12, needs="sql", excludes=f"{_OTHER_TASKS} order", most=20),
+    "sleep": Feature(0.12, needs="sql", excludes=f"{_OTHER_TASKS} order", most=20),  # also uses job.timeout
     "receive": Feature(0.12, needs="sql", excludes=f"{_OTHER_TASKS} order", most=10),
     "catch": Feature(0.35, needs="sql", excludes=f"{_OTHER_TASKS} order", most=20, days=0.5),  # with catch_cancel
     "coroutine": Feature(0.15, excludes=f"{_OTHER_TASKS} {_WORKFLOW}", days=0.4),
