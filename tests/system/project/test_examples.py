@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -165,6 +166,16 @@ def test_a_new_plan_of_the_search_service_holds_for_waiting_jobs(monkeypatch: py
         before, after = waiting_after(60), waiting_after(60)
         assert before["other"] - after["other"] == 3
         assert before["acme"] - after["acme"] == 3
+
+
+@pytest.mark.long("waits for a deadline, and then sleeps")
+def test_each_order_of_the_example_pays_once(tmp_path: Path) -> None:
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    done = run(sys.executable, EXAMPLES / "orders/orders.py", env={**os.environ, "LEVERET_URL": url})
+    assert done.returncode == 0, done.stderr.decode()
+    quick, slow = re.findall(r"paid by (\w+); at the bank: (charged|void)", done.stdout.decode())
+    assert slow == ("invoice", "void")
+    assert quick in {("card", "charged"), slow}  # a busy machine may miss the deadline
 
 
 def test_checksums_of_odd_names_are_those_of_sha256sum(odd_folder: Path) -> None:
