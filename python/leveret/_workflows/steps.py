@@ -287,7 +287,7 @@ class Steps:
             for deadline in self._unstored:
                 deadline.store(self.journal)
         with suppress(*_OUTAGES):  # then the next run raises the failure again, and takes it back
-            self.loop.take_back_timeout(error)
+            self.replay.early_timeouts.take_back(error)
             return self.replay.failures.judge(error)
         return ""
 
@@ -296,6 +296,7 @@ class Steps:
         if not self._going:
             self.replay.failures.close()
             self.replay.undos.close()
+            self.replay.early_timeouts.handled.clear()
             self.loop.close()
             self.run.abandoned.clear()
             self.outages.clear()

@@ -15,13 +15,11 @@ from collections import Counter
 from typing import TYPE_CHECKING
 
 from leveret._base.blocking import new_lock
-from leveret._jobs.steps_format import AFTER_TIMEOUTS
 from leveret._workflows.asyncio_support.branches import here
 from leveret._workflows.asyncio_support.replay_order import LAST
 from leveret._workflows.asyncio_support.timeout_scopes import Scope, Scopes, run_scopes, scopes_around
 from leveret._workflows.asyncio_support.timers import EARLY
 from leveret._workflows.journal.entries import lazy_property
-from leveret._workflows.journal.step_errors import StoredError, with_error
 from leveret._workflows.replay.calls import inside_step, is_older_sibling, is_within
 from leveret._workflows.replay.hidden_outcomes import ANY_SITE, EndedTimeout, StoredOutcomes, may_be_same
 from leveret._workflows.waiting import leaves
@@ -50,7 +48,7 @@ class Divergence:
     def __init__(self, replay: Replay, timeouts: Timeouts) -> None:
         self._run, self._journal, self._failures = replay.run, replay.journal, replay.failures
         self._lock = new_lock()
-        self._timeouts = timeouts
+        self._timeouts, self._early = timeouts, replay.early_timeouts
         self._scopes: set[Scopes] = set()
         """Each event loop that a plain handler makes has its own."""
         self._ended: dict[Scope, set[str]] = {}
@@ -61,16 +59,6 @@ class Divergence:
         self._entered: dict[str, list[Scope]] = {}
         """The scopes in which each call has begun. They may have ended when its outcome is stored."""
         self._repeats: Counter[tuple[Branch, str]] = Counter()
-        self._handled: dict[str, BaseException] = {}
-        """By the calls with stored call sites that only plain steps have followed: what the handler was handling."""
-
-    @lazy_property
-    def ahead(self) -> dict[str, list[str]]:
-        """The call sites that have timed out in earlier runs, by the call after them. Read the entries first."""
-        names = {each for each in self._journal.entries.failed if each.endswith(AFTER_TIMEOUTS)}
-        self._failures.unmet.difference_update(names)
-        earlier = self._failures.earlier
-        return {each.removesuffix(AFTER_TIMEOUTS): entry.places for each in names if (entry := earlier(each))}
 
     @lazy_property
     def _outcomes(self) -> StoredOutcomes:
@@ -85,7 +73,7 @@ class Divergence:
     def is_due(self, call: Call) -> bool:
         """Return whether `go_on` must come before a call."""
         if call.method not in {"step", "end"}:
-            self._handled.clear()
+            self._early.handled.clear()
         if (scopes := run_scopes.get()) is not None:
             self._scopes.add(scopes)
         if call.handled is not None:
@@ -128,8 +116,7 @@ class Divergence:
         """Store the timeouts from which a call or the handler's end goes on. Raise if one hides an outcome. Blocks."""
         scopes = self._before(call)
         self._failures.check_timeouts(call, [(each.made, each.branch) for each in scopes])
-        is_new, known = self._is_new(call), self.ahead.get(call.name, [])
-        unused, new = known.copy(), list[str]()
+        is_new, unused, new = self._is_new(call), [*self._early.ahead.get(call.name, ())], list[str]()
         for scope in scopes:
             (later := self._ended.get(scope, set[str]())).add(call.name)
             if not scope.first and (same := next((each for each in unused if may_be_same(each, scope.site)), None)):
@@ -142,11 +129,7 @@ class Divergence:
             else:  # the run may still meet all steps of that call site
                 continue
             scope.may_end = True
-        if new:
-            entry = with_error(StoredError(places=known + new), TimeoutError())
-            self._failures.store(call.name + AFTER_TIMEOUTS, entry)
-        if (known or new) and call.method == "step" and call.handled is not None:
-            self._handled[call.name] = call.handled
+        self._early.store(call, new)
 
     def _described(self, scope: Scope, later: set[str]) -> EndedTimeout:
         inside = {
@@ -160,32 +143,20 @@ class Divergence:
         had_no_time = scope.has_no_time or max(inside.values(), default=0) > scope.ended
         return EndedTimeout(scope.site, scope.first, inside.keys() - later, later, had_no_time, bool(scope.branch))
 
-    def take_back(self, error: BaseException) -> None:
-        """Forget the timeout with which the run has ended, as `Failures.judge` does. Blocks."""
-        for name, handled in self._handled.copy().items():
-            is_cancellation = isinstance(handled, asyncio.CancelledError)
-            ends = leaves(error)
-            if any(each in leaves(handled) or (is_cancellation and each.__context__ is handled) for each in ends):
-                self._failures.store(name + AFTER_TIMEOUTS, StoredError())
-
-    def close(self) -> None:
-        """Drop the exceptions."""
-        self._handled.clear()
-
     # Calls in a scope
 
     def _owed(self, scope: Scope) -> str | None:
         """Return the unmet call to which the timeout of a scope has led."""
         if scope.first:
             return None
-        calls = [name for name, sites in self.ahead.items() for each in sites if may_be_same(each, scope.site)]
+        calls = [name for name, sites in self._early.ahead.items() for each in sites if may_be_same(each, scope.site)]
         if not scope.is_repeated and self._repeats[scope.branch, scope.site] >= len(calls):
             return None  # a deployment has removed that call
         return next((each for each in calls if each not in self._run.names), None)
 
     async def repeat(self, call: Call, order: ReplayOrder) -> None:
         """Let the scopes around a new call time out, if an earlier run has not come to any call in them."""
-        if self.ahead.keys() <= self._run.names:
+        if self._early.ahead.keys() <= self._run.names:
             return
         call.is_dropped = True  # if it is cancelled here
         await order.take(LAST)

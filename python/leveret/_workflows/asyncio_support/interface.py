@@ -80,7 +80,7 @@ class AsyncioSupport:
             if self._journal.read(call.key) is None:
                 await self._divergence.repeat(call, self.order)
                 await self._await_new(call, self.order)
-                if self._timeouts.ahead or self._divergence.ahead:
+                if self._timeouts.ahead or self._replay.early_timeouts.ahead:
                     await await_cancellations()
             elif call.method == "step" and is_raced(call.branch):
                 call.is_dropped = True  # if it is cancelled here
@@ -95,7 +95,7 @@ class AsyncioSupport:
             self._timeouts.check_new(call)
 
     def pass_by(self, name: str, *, is_async: bool) -> bool:
-        if name in self._divergence.ahead or self._timeouts.ahead:
+        if name in self._replay.early_timeouts.ahead or self._timeouts.ahead:
             return False
         if is_async:
             self._timeouts.pass_by(name)
@@ -234,11 +234,6 @@ class AsyncioSupport:
         """Return the error for a handler that returns without a timeout from which an earlier run has gone on."""
         return self._timeouts.missed(at_end=True)
 
-    def take_back_timeout(self, error: BaseException) -> None:
-        """Let the retry try a timeout again, if the run has ended with it. Blocks."""
-        self._divergence.take_back(error)
-
     def close(self) -> None:
         """Drop the exceptions."""
-        self._divergence.close()
         self._raised.clear()

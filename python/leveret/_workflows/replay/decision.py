@@ -34,6 +34,7 @@ from leveret._workflows.journal.step_errors import read_error
 from leveret._workflows.replay.calls import inside_step
 from leveret._workflows.replay.catching import Catch
 from leveret._workflows.replay.deadlines import check_deadline
+from leveret._workflows.replay.early_timeouts import EarlyTimeouts
 from leveret._workflows.replay.failures import Failures
 from leveret._workflows.replay.other_ways import check_call
 from leveret._workflows.replay.undos import Undos
@@ -81,6 +82,7 @@ class Replay:
         self.journal = journal
         self.catch = Catch(run, journal)
         self.failures = Failures(run, journal, self.catch)
+        self.early_timeouts = EarlyTimeouts(journal, self.failures)
         self.undos = Undos(self.failures, journal.classes)
         self.caught: set[str] = set()
         """The gates of children whose failure the handler has got as an exception."""
