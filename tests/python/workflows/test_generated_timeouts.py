@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
+import re
 from contextlib import suppress
 from itertools import count
 from typing import NamedTuple
@@ -63,9 +64,10 @@ def workflows(handlers, calls, timeouts, forks):
 
 
 ASYNC, FORKS = ("async", "own loop"), ("gather", "group")
+# Even without Leveret, a CancelledError escapes if timeouts of anyio and of asyncio cancel a task at the same time.
 ANY_WORKFLOW = (
-    workflows(ASYNC, CALLS, ("asyncio", "wait_for", "anyio"), FORKS)
-    | workflows(ASYNC, CALLS, ("job", "asyncio", "wait_for", "anyio"), FORKS)
+    workflows(ASYNC, CALLS, ("asyncio", "wait_for", "job"), FORKS)
+    | workflows(ASYNC, CALLS, ("anyio", "job"), FORKS)
     | workflows(ASYNC, CALLS + THREADS, ("job",), FORKS)
     | workflows(("plain",), CALLS, ("job",), ())
 )
@@ -262,7 +264,7 @@ def check(ledger, error):
             assert may_run_again or name not in ledger.passed, f"{name} has taken both ways"
     if error:
         assert {"asyncio", "wait_for", "anyio"} & {*words.values()}, "a job that catches its job.timeout is dead"
-        assert "job.timeout" in error
+        assert re.search(r"(by|use) job\.timeout", error)
     else:
         assert {*effects} <= ledger.run.got, "the last run does not know of an effect"
 
@@ -272,7 +274,7 @@ def error_at_end(engine, job):
     try:
         return job.result(0)
     except leveret.JobDead as dead:
-        return dead.message
+        return dead.error
 
 
 @pytest.fixture

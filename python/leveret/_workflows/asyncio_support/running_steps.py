@@ -74,6 +74,7 @@ class RunningSteps:
             for step, timers in new:
                 seen.add(step)
                 yield step, seconds_left(timers)
+        yield from ((each, None) for each in self._run.abandoned.copy())
 
     def finish(self, error: BaseException) -> None:
         """End the run of a plain handler, and wait for the steps of other threads as long as their timeouts allow."""
