@@ -215,7 +215,8 @@ def limited(
                     raise
                 # The cancellation has passed through the handler's frames.
                 frames = (error.__context__ or error).__traceback__
-                raise _FIRST().with_traceback(frames and frames.tb_next) from None
+                frames = frames and frames.tb_next  # with this frame, they would keep its variables in a circle
+                raise _FIRST().with_traceback(frames) from None
             finally:
                 _watch.leave(entry)
 

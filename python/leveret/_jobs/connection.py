@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeVar
 
 from leveret._base import config
+from leveret._base.blocking import holding
 from leveret._base.config import Surroundings, WorkerProcess, present
 from leveret._base.durations import seconds
 from leveret._base.errors import Closed
@@ -110,6 +111,7 @@ class Connection:
         """Start without a connection: in a new app, and in a child process after a fork."""
         self._lock = threading.Lock()
         self._client: Client | None = None
+        self._released: weakref.WeakSet[Client] = weakref.WeakSet()
         self._pump: Pump | None = None
         self._uses = 0  # `with` blocks and running workers
         self.outdated: set[Callable[[], None]] = set()
@@ -138,17 +140,17 @@ class Connection:
             return client
         for update in list(self.outdated):
             update()
-        with self._lock:
+        with holding(self._lock):
             if self._closed:
                 raise Closed(
                     f"cannot use the app for {self.url}: it was closed; create another, or use it in a block: with app:"
                 )
             if self._client is None:
-                from leveret import _core
+                from leveret._jobs.green_client import client_class
 
                 deadline, size, linger = self._publish_deadline, self._batch_bytes, self._linger
                 self._opened = self.absolute_url()
-                client = _core.Client(
+                client = client_class(self._opened)(
                     self._opened,
                     self._setting("publish_deadline") if deadline is None else deadline,
                     self._setting("batch_bytes") if size is None else size,
@@ -224,7 +226,7 @@ class Connection:
     @property
     def pump(self) -> Pump:
         """The thread that fetches results for event loops."""
-        with self._lock:
+        with holding(self._lock):
             if self._pump is None:
                 from leveret._jobs.receiver import Pump
 
@@ -235,10 +237,22 @@ class Connection:
         """Do what `App.close` describes."""
         limit = seconds(grace, "grace")
         notice_fork()
-        with self._lock:
+        with holding(self._lock):
             client = self._taken()
         if client is not None:
             client.close(limit)
+        for each in list(self._released):
+            each.close(limit)
+
+    def release(self) -> None:
+        """Let the connection close once no call and no `Job` needs it. The next use of the app makes another."""
+        notice_fork()
+        with holding(self._lock):
+            client = self._client
+            is_used = self._uses or any(each.connection is self for each in list(running_workers.values()))
+            if client is not None and not is_used and not client.where().startswith("memory:"):  # it has the jobs
+                self._released.add(client)
+                self._client = None
 
     def disconnect(self) -> None:
         """Close the connection, but not the app: its next use connects again."""
@@ -257,7 +271,7 @@ class Connection:
     def __enter__(self) -> Self:
         """Use the app in a `with` block. A closed app can be used again this way."""
         notice_fork()
-        with self._lock:
+        with holding(self._lock):
             self._closed = False
             self._uses += 1
         return self
@@ -265,7 +279,7 @@ class Connection:
     def __exit__(self, *_error: object) -> None:
         """Close the connection, unless another `with` block or a worker of this process still uses the app."""
         notice_fork()
-        with self._lock:
+        with holding(self._lock):
             self._uses = max(0, self._uses - 1)  # a child of fork may leave its parent's block
             client = None if self._uses > 0 else self._taken()
         if client is not None:
@@ -273,7 +287,7 @@ class Connection:
 
     def hold(self, workers: int = 1) -> None:
         """Count a worker that starts, or stops (-1). `with` blocks do not close its app."""
-        with self._lock:
+        with holding(self._lock):
             self._uses += workers
 
     def leave_to_parent(self) -> None:
@@ -281,10 +295,10 @@ class Connection:
 
         The child does not have the parent's threads, and must not use its sockets and locks.
         """
-        client = self._client
+        clients = [self._client, *self._released]
         self._begin()
         self.generation += 1
-        if client is not None:
+        for client in filter(None, clients):
             client.abandon()
 
 
