@@ -20,7 +20,7 @@ _INSTEAD = {
     "dont_autoretry_for": "use reject_on",
     "eta": "use options(at=...)",
     "flush_every": "use batch_task(size=...)",
-    "flush_interval": "use batch_task(wait=...)",
+    "flush_interval": "use batch_task(size=..., wait=...)",
     "link": "write a task that runs both jobs with leveret.current_job().call(...)",
     "link_error": "write a task that looks at leveret.current_job().start(...).ends(), or use Middleware.ended",
     "rate_limit": "use limit=leveret.at_most(100, per=60), which holds over all workers together",

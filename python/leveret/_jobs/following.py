@@ -174,7 +174,7 @@ def _in_test(place: tuple[Outcomes, int, int]) -> Generator[Seen]:
         if (seen := watcher.take(again=False)) is None:
             raise ResultTimeout(
                 f"cannot wait for a change of {watcher.outcomes.named(watcher.job)}: the test engine runs no job "
-                "meanwhile; call engine.run_until_idle() or engine.advance() first"
+                "meanwhile; call engine.run_until_idle() or engine.advance(seconds) first"
             )
         yield seen
 

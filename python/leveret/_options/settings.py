@@ -179,7 +179,7 @@ def _check_strict(settings: Settings) -> None:
     if settings.ordered == "strict" and (settings.delay_ms or settings.at_ms):
         raise ValueError(
             "a job in strict order takes its place when it is sent, so it cannot have delay= or at=; let it sleep with "
-            "job.sleep(), or let a delayed job send it"
+            "job.sleep(name, seconds), or let a delayed job send it"
         )
 
 

@@ -400,7 +400,7 @@ class Runs:
 def _endless(who: str) -> RuntimeError:
     return RuntimeError(
         f"{who} has asked for {MOST_RETRIES:,} retries during one call, so the test engine gives up; let the test "
-        "provide what the job waits for, or run it step by step with engine.advance() and without eager=True"
+        "provide what the job waits for, or run it step by step with engine.advance(seconds) and without eager=True"
     )
 
 
