@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from support.nightly import is_listed
 from support.paths import ROOT
 from support.postgresql_server import PostgresServer
 
@@ -53,6 +54,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         later = {*ON_POSTGRESQL, "sqlite"} if item.function in on_rabbitmq else ON_POSTGRESQL
         if brokers_of(item) & (later | {"sqlite-preload"} if item.function in on_sqlite else later):
             item.add_marker(pytest.mark.nightly("CI has no time for a long test on each broker"))
+    for item in items:  # last, so that the rule above still sees all cases
+        if is_listed(item.nodeid):
+            item.add_marker(pytest.mark.nightly("see tests/nightly.toml"))
 
 
 @pytest.fixture(scope="session")

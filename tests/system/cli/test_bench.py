@@ -36,6 +36,7 @@ def rows_of(report: dict[str, Any]) -> dict[str, dict[str, Any]]:
     return {row["row"]: row for row in report["rows"]}
 
 
+@pytest.mark.nightly("measures; tests/python/cli runs a small benchmark")
 def test_every_row_is_measured_in_every_round_on_sqlite(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/q.db"
     done = leveret("bench", *SMALL, "--url", url, "--threads", "2", "--json")
@@ -84,6 +85,7 @@ def test_on_rabbitmq_no_disk_is_measured_beside_it(node: RabbitNode) -> None:
     assert report["machine"]["file_system"] is None
 
 
+@pytest.mark.nightly("measures; tests/python/cli runs a small benchmark")
 def test_people_get_a_table_with_the_machine_and_the_command() -> None:
     out = leveret("bench", "--python", "--jobs", "800", "--rounds", "1").stdout
     assert "leveret bench --python --jobs 800 --rounds 1 --threads 4\n" in out

@@ -16,7 +16,7 @@ SMALL = part.Entry(part.OURS, part.SQLITE, 32)
 USUAL = part.RATES[part.USUAL]
 
 
-@pytest.mark.long("measures")
+@pytest.mark.nightly("measures")
 def test_a_round_gives_a_figure_for_each_comparison(tmp_path):
     rows = measure.compare(part.contenders(SMALL, {}, tmp_path), 1, lambda _: None)
     assert {row.comparison: (row.not_measured, len(row.rates)) for row in rows} == dict.fromkeys(part.UNITS, ("", 1))
@@ -24,7 +24,7 @@ def test_a_round_gives_a_figure_for_each_comparison(tmp_path):
     assert [row.comparison for row in rows if row.cpu_s_per_million] == [*part.RATES.values()]
 
 
-@pytest.mark.long("measures")
+@pytest.mark.nightly("measures")
 def test_a_round_in_which_a_job_ran_twice_is_not_measured(tmp_path):
     twice = part.Round(SMALL, measure.PYTHON, {}, tmp_path)
     peers_part.Effects(twice.environ["BENCH_EFFECTS"]).ran(1_000)

@@ -18,7 +18,7 @@ def server():
         yield started
 
 
-@pytest.mark.long("measures")
+@pytest.mark.nightly("measures")
 @pytest.mark.parametrize("variant", ["", part.POOLED])
 def test_a_round_gives_a_figure_for_each_comparison(server, tmp_path, variant):
     sends = {"one": 20, "threads": 20, "transactions": 20, "many": 20}
@@ -29,7 +29,7 @@ def test_a_round_gives_a_figure_for_each_comparison(server, tmp_path, variant):
     }
 
 
-@pytest.mark.long("measures")
+@pytest.mark.nightly("measures")
 def test_a_round_in_which_a_job_ran_twice_is_not_measured(server, tmp_path):
     entry = part.Entry("leveret", [({"many": 20}, ("batched",))])
     twice = part.Round(entry, measure.PYTHON, server, server.url.removesuffix("/app"), tmp_path)
@@ -39,7 +39,7 @@ def test_a_round_in_which_a_job_ran_twice_is_not_measured(server, tmp_path):
         twice.run()
 
 
-@pytest.mark.long("measures")
+@pytest.mark.nightly("measures")
 def test_the_load_of_workers_is_counted(tmp_path, monkeypatch):
     monkeypatch.setattr(guest_part, "WORKERS", 1)
     monkeypatch.setattr(guest_part, "SECONDS", 0.4)

@@ -21,7 +21,8 @@ def test_a_step_is_one_commit(broker):
     assert missed(waiting.steps(broker, 300)) == []
 
 
-@pytest.mark.parametrize(("jobs", "seconds"), [(200, 1), pytest.param(10_000, 10, marks=FULL_SIZE)])
+@pytest.mark.nightly("measures; tests/system/postgresql/test_counts.py counts the same")
+@pytest.mark.parametrize(("jobs", "seconds"), [(200, 1), (10_000, 10)])
 def test_parked_jobs_cost_nothing_while_nothing_happens(broker, jobs, seconds):
     assert missed(waiting.idle(broker, jobs, seconds)) == []
 
