@@ -81,7 +81,7 @@ test-postgresql: ## run the tests of PostgreSQL with version 14 and the newest (
 	@$(PYTHON) scripts/setup --test
 	@scripts/test_postgresql $(ARGS)
 
-test-hosts: ## test workflows, web servers and frozen time with the oldest and the newest Python (needs micromamba or conda)
+test-hosts: ## test the package, web servers and frozen time with the oldest and the newest Python (needs micromamba or conda)
 	@$(PYTHON) scripts/setup --test
 	@scripts/test_hosts $(ARGS)
 

@@ -108,8 +108,9 @@ class PageError(Exception):
 class Page:
     """Runs a page's blocks in order. Its terminals are stopped at the end of the `with` block."""
 
-    def __init__(self, path: Path, folder: Path) -> None:
-        """Prepare to run in a folder, which should be empty."""
+    def __init__(self, path: Path, folder: Path, python: Path = Path(sys.executable)) -> None:
+        """Prepare to run in a folder, which should be empty, with the environment that `python` belongs to."""
+        self._python = python
         self.path = path
         self.folder = folder
         self.output = ""
@@ -118,7 +119,7 @@ class Page:
         self._environment = {
             **{name: value for name, value in os.environ.items() if not name.startswith("LEVERET_")},
             "XDG_STATE_HOME": str(folder),
-            "PATH": f"{BIN}{os.pathsep}{os.environ.get('PATH', os.defpath)}",
+            "PATH": f"{python.parent}{os.pathsep}{os.environ.get('PATH', os.defpath)}",
             "PYTHONPATH": "",
             "NO_COLOR": "1",
             "COLUMNS": "120",
@@ -146,10 +147,10 @@ class Page:
         elif block.language in ("json", "toml", "ini"):
             self._parse(block)
         elif "." not in block.title and block.language == "python":
-            self._program(block, [sys.executable, "-W", "error", "-c", block.text])
+            self._program(block, [str(self._python), "-W", "error", "-c", block.text])
         elif "." not in block.title and block.language == "cpp":
             (self.folder / "block.cpp").write_text(block.text)
-            compiler = f"g++ -std=c++17 -Wall -Wextra -Werror -fsyntax-only $({BIN}/leveret config --cflags) block.cpp"
+            compiler = "g++ -std=c++17 -Wall -Wextra -Werror -fsyntax-only $(leveret config --cflags) block.cpp"
             self._program(block, ["sh", "-c", compiler])
 
     def _console(self, block: Block) -> None:
