@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import threading
 import warnings
 from collections import Counter
@@ -10,10 +11,16 @@ from typing import TYPE_CHECKING, NamedTuple, Self, cast
 
 from leveret._base.blocking import in_cell
 from leveret._base.clock import monotonic
-from leveret._base.config import lookup
+from leveret._base.config import lookup, present
 from leveret._base.durations import seconds
 from leveret._base.former_names import with_former_names
-from leveret._jobs.connection import RunningWorker, notice_fork, running_workers
+from leveret._jobs.connection import (
+    RunningWorker,
+    keep_surroundings,
+    notice_fork,
+    release_surroundings,
+    running_workers,
+)
 from leveret._structs import WorkerOptions
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.registry import AnyApp, is_from_cell, ordered_queues
@@ -152,7 +159,8 @@ class Worker:
             if type(number) is not int or not 1 <= number <= most:
                 raise ValueError(f"{name} must be from 1 to {most}, not {number!r}")
         self._app = app
-        self._options = WorkerOptions("", list(map(str, plugins)), list(queues or ()), threads, log_level=log_level)
+        files = [os.path.join(present().directory, each) for each in plugins]  # noqa: PTH118 - pathlib is slow to import
+        self._options = WorkerOptions("", files, list(queues or ()), threads, log_level=log_level)
         self._concurrency = concurrency
         self._grace = seconds(grace, "grace")
         self._lock = threading.Lock()
@@ -198,6 +206,7 @@ class Worker:
             handlers.stop_worker = lambda: threading.Thread(target=self._retire, args=(handlers,), daemon=True).start()
             handlers.__enter__()
             try:
+                keep_surroundings(self)
                 connection.client()  # memory:// exists only while a program is connected, and results may be read later
                 if len(handlers) or self._options.plugins:
                     self._cores = [self._new_core(handlers, burst=burst)]
@@ -207,6 +216,7 @@ class Worker:
                         "declare its tasks, name them in App(include=[...]), or pass plugins=[...] for tasks in C++"
                     )
             except BaseException:
+                release_surroundings(self)
                 handlers.__exit__()
                 raise
             self._handlers, self._follows = handlers, not burst
@@ -227,7 +237,7 @@ class Worker:
         from leveret import _core
 
         options = self._options._replace(
-            url=connection_of(self._app).broker_url(),
+            url=connection_of(self._app).absolute_url(),
             burst=burst,
             ordered_by_tasks=ordered_queues(self._app),
             ended_queues=handlers.ended_queues,
@@ -342,6 +352,7 @@ class Worker:
                         core.stop(max(0.0, end - monotonic()))
                         counts.update(core.counts)
                 finally:
+                    release_surroundings(self)
                     handlers.__exit__()
         return WorkerCounts(**{name: counts[name] for name in WorkerCounts._fields})
 

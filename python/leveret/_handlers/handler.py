@@ -120,7 +120,8 @@ class Handler:
             code = error.code if isinstance(error.code, int) else int(error.code is not None)
         elif error is not None:
             code = 1
-            traceback.print_exception(error)
+            with suppress(Exception):  # the stream is closed
+                traceback.print_exception(error)
         for stream in (sys.stdout, sys.stderr):
             with suppress(Exception):  # the stream is closed
                 stream.flush()
