@@ -221,8 +221,7 @@ def _container(form: Any, said: dict[str, Any], member: Shape) -> Any:
     is_dict = member.container is dict
     fits = issubclass(type(form), dict if is_dict else list)
     if fits and member.at:
-        required = getattr(member.kind, "__required_keys__", ())
-        fits = all(each in form for each in required) if is_dict else len(form) == len(member.at)
+        fits = all(each in form for each in member.required) if is_dict else len(form) == len(member.at)
     if not fits:
         return member.read(form)
     own: Any = said.get("is")

@@ -24,3 +24,12 @@ def test_values_are_converted_and_checked(annotation, around):
     assert travelled([(annotation, around(str(DAY)))]) == [(around(DAY), around(DAY))]
     with pytest.raises(TypeError, match="expected date"):
         echo_of(leveret.App("memory://"), annotation, []).send(around(1))
+
+
+class Note(TypedDict):
+    title: "ReadOnly[NotRequired[str]]"
+    body: object
+
+
+def test_a_value_keeps_its_type_beside_a_missing_key_whose_annotation_is_a_string():
+    assert travelled([(Note, {"body": DAY})]) == [({"body": DAY}, {"body": DAY})]
