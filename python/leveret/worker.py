@@ -14,6 +14,7 @@ from leveret._base.clock import monotonic
 from leveret._base.config import lookup, present
 from leveret._base.durations import seconds
 from leveret._base.former_names import with_former_names
+from leveret._base.greenlets import yielding
 from leveret._jobs.connection import (
     RunningWorker,
     keep_surroundings,
@@ -80,7 +81,7 @@ class _Core:
         self._retiring: threading.Thread | None = None
         self._log = LogPump(core)
         try:
-            core.start()
+            yielding(core.start)
         except BaseException:
             self._log.stop()
             raise
@@ -88,7 +89,9 @@ class _Core:
     def wait_finished(self, patience: float) -> bool:
         """Wait until its queues are empty or it has retired. Return False if `patience` seconds pass first."""
         end = monotonic() + patience
-        while not (self.counts or self.core.wait_finished(max(0.0, min(end - monotonic(), _LOOK_AGAIN)))):
+        while not self.counts:
+            if yielding(self.core.wait_finished, max(0.0, min(end - monotonic(), _LOOK_AGAIN))):
+                break
             if monotonic() >= end:
                 return False
         return True
@@ -110,7 +113,7 @@ class _Core:
 
     def _stop(self, grace: float) -> None:
         try:
-            summary = self.core.stop(grace).items()
+            summary = yielding(self.core.stop, grace).items()
             self.counts = {name: cast("int", count) for name, count in summary if name in WorkerCounts._fields}
         finally:
             self._log.stop()
