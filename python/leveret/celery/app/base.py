@@ -134,8 +134,9 @@ class Celery(Refusing):
         process.default_app = self
 
     def close(self) -> None:
-        """Stop adding shared tasks to it. Its connection closes with its last reference."""
+        """Stop adding shared tasks to it. Its connection closes once no result needs it, and a later send opens one."""
         apps.discard(self)
+        self.broker.release()
 
     def __enter__(self) -> Self:
         return self
