@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from urllib.parse import parse_qsl
 
 from leveret import _core
+from leveret._base.blocking import holding, is_green
 from leveret._base.controls import plain
 from leveret.dashboard.actions import Actions
 from leveret.dashboard.broker import Broker
@@ -110,9 +111,9 @@ class Site:
             raise Refused(503, "the dashboard is stopping")
         if self._process == os.getpid():
             return
-        with self._starting:
+        with holding(self._starting):
             if self._process != os.getpid():
-                if self._process:
+                if self._process or is_green():  # its locks may be older than gevent's patches
                     self._begin()
                 self._history.notice_fork()
                 self._app.__enter__()
@@ -122,7 +123,7 @@ class Site:
     def close(self) -> None:
         """End the threads, close the history, and the app unless a `with` block uses it."""
         self._closed = True
-        with self._starting:
+        with holding(self._starting):
             if self._process == os.getpid():
                 self._process = 0
                 self._watch.stop()

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from django.db import connections
 from django.db.backends.base.creation import BaseDatabaseCreation
 
+from leveret._base.blocking import holding
 from leveret._jobs.connection import notice_fork
 from leveret._tasks.publishing import SendingConnection
 from leveret.django._settings import OF_CONNECTION, broker_url, database_url
@@ -66,7 +67,7 @@ class SiteConnection(SendingConnection):
         if url == self._followed or self.is_redirected:
             return
         notice_fork()
-        with self._lock:
+        with holding(self._lock):
             if url == self._followed:
                 return
             closed = self._closed

@@ -13,6 +13,7 @@ from django.http import HttpResponse
 from django.urls import NoReverseMatch, path, reverse
 from django.views.decorators.csrf import csrf_exempt
 
+from leveret._base.blocking import holding
 from leveret.dashboard.history import open_history
 from leveret.dashboard.security import Hosts
 from leveret.dashboard.wsgi import Site
@@ -79,7 +80,7 @@ def _dashboard(request: HttpRequest, name: str = "") -> HttpResponse:
         "wsgi.input": io.BytesIO(request.body),
         _USER: user.get_username(),
     }
-    with _making:
+    with holding(_making):
         site = _site()
     response = HttpResponse()
 

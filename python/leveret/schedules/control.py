@@ -10,6 +10,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
+from leveret._base.blocking import holding
 from leveret._base.clock import now
 from leveret._base.config import nearest
 from leveret._base.durations import moment
@@ -248,7 +249,7 @@ class Schedules:
         if copy is None or copy.client is not client:
             copy = _Copy(client, threading.Lock(), Facts(GROUPS, ALIVE, CALL, PAUSES), Known())
             _copies[self._app] = copy
-        with copy.lock:
+        with holding(copy.lock):
             copy.known.take(copy.facts.read(client))
             yield copy.known
 
