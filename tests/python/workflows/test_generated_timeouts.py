@@ -44,6 +44,8 @@ class Workflow(NamedTuple):
     """The number of the replay that comes after the deadlines."""
     is_killed: bool = True
     """Otherwise only waits and that replay interrupt it."""
+    is_fixed: bool = True
+    """Whether other timeouts than `job.timeout` get only the time that is left since the first run."""
 
 
 def workflows(handlers, calls, timeouts, forks):
@@ -60,7 +62,7 @@ def workflows(handlers, calls, timeouts, forks):
     timeout = timed(call | forked(call) | timed(call))
     body = st.builds(lambda *nodes: [each for each in nodes if each], st.none() | call, timeout, st.none() | call)
     body |= st.tuples(forked(timed(call))).map(list)
-    return st.builds(Workflow, st.sampled_from(handlers), body, st.integers(0, 8), st.booleans())
+    return st.builds(Workflow, st.sampled_from(handlers), body, st.integers(0, 8), st.booleans(), st.booleans())
 
 
 ASYNC, FORKS = ("async", "own loop"), ("gather", "group")
@@ -190,8 +192,9 @@ class Run:
     async def with_fallback(self, name, kind, block):
         ledger = self.ledger
         until = ledger.deadlines.setdefault(name, now() + LIMIT * 1000)
+        left = (until - now()) / 1000 if ledger.workflow.is_fixed else LIMIT
         try:
-            await self.within(name, "job" if ledger.is_rewritten else kind, (until - now()) / 1000, block)
+            await self.within(name, "job" if ledger.is_rewritten else kind, left, block)
             ledger.passed.add(name)
         except Exception as error:
             if not all(isinstance(each, TimeoutError) for each in leaves(error)):
