@@ -44,10 +44,17 @@ if __name__ == "__main__":
         print(end_another.send().result(100))
 """
 PLUGIN = """
+#include <cstdlib>
+#include <filesystem>
 #include <leveret/producer.hpp>
 #include <leveret/worker.hpp>
 LEVERET_TASKS(tasks) {
-  tasks.add("relay", [] { return leveret::producer().send("end"); });
+  tasks.add("relay", [] {
+    std::filesystem::create_directory("checkout");
+    std::filesystem::current_path("checkout");
+    unsetenv("LEVERET_URL");
+    return leveret::producer().send("end");
+  });
   tasks.add("end", [] {});
 }
 """

@@ -218,3 +218,29 @@ def test_a_client_shows_its_certificate_and_may_log_in_with_it(tmp_path: Path, e
                 library.App(f"amqps://{address}{more}") as app,
             ):
                 app.send_task("a")
+
+
+WANDERING = """
+import os, leveret
+app = leveret.App()
+
+@app.task(queue="wandering", max_retries=0)
+def wander(again: bool) -> None:
+    os.chdir("/")
+    os.environ.clear()
+    if again:
+        wander.send(False)
+"""
+
+
+@pytest.mark.parametrize("in_url", [True, False])
+def test_a_handler_in_another_directory_finds_the_workers_authority(
+    secure: SecureNode, monkeypatch: pytest.MonkeyPatch, *, in_url: bool
+) -> None:
+    monkeypatch.chdir(secure.authority_file.parent)
+    secure.authority_file.with_name("wandering.py").write_text(WANDERING)
+    monkeypatch.setenv("LEVERET_URL", secure.url + "?cacertfile=authority.pem" * in_url)
+    monkeypatch.setenv("SSL_CERT_FILE", "" if in_url else "authority.pem")
+    with library.App() as app:
+        app.send_task("wander", [True], queue="wandering")
+        assert json.loads(leveret("worker", "wandering:app", "--burst", "--json").stdout)["succeeded"] == 2
