@@ -17,7 +17,7 @@ PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check", "-q")
 
 def lowest(requirement):
     """Return `click==8.2` for `click>=8.2`."""
-    bound = re.match(r"([\w-]+)>=([\d.]+)", requirement)
+    bound = re.match(r"([\w-]+)>=(.+)", requirement)
     assert bound, f"{requirement} has no lower bound"
     return f"{bound[1]}=={bound[2]}"
 
