@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from leveret import _core
+from leveret._base.blocking import is_green, original
+from leveret._base.errors import Closed
 from leveret._base.greenlets import yielding, yielding_send
 
 if TYPE_CHECKING:
@@ -30,9 +33,19 @@ def client_class(url: str) -> type[_core.Client]:
 @cache
 def _green_class() -> type[_core.Client]:
     class GreenClient(_core.Client):
+        _was_opened = False
+
         def __init__(self, *args: Any, **kwargs: Any) -> None:
             yielding(super().__init__, *args, **kwargs)
             self.set_waiter(yielding_send)
+            self._was_opened = True
+
+        def __del__(self) -> None:
+            """Close on a thread, because the destructor would wait for a silent server, and cannot yield."""
+            if self._was_opened and not sys.is_finalizing() and is_green():
+                with suppress(Closed, RuntimeError):  # it is the parent's, or no thread can start
+                    if self.health()[0] != "closed":
+                        original("start_new_thread")(_core.Client.close, (self, 0))
 
     for name in vars(_core.Client).keys() - _SENDS - _IMMEDIATE:
         if not name.startswith("_"):
