@@ -226,6 +226,7 @@ class AsyncioSupport:
                 await self.order.finish_left_behind(undos=True)
             elif not isinstance(error, INTERRUPTIONS):
                 await self.running.finish_async()
+                self.order.cancel_overdue()  # or they would run next to their retries
                 await self.order.wait(0)  # for calls at the store, so that a retry finds their children
         finally:
             run.is_ending = False

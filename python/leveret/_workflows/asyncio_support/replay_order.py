@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from leveret._workflows.asyncio_support.branches import here, left_behind
 from leveret._workflows.asyncio_support.postponing import ROUNDS
-from leveret._workflows.asyncio_support.timers import seconds_left
+from leveret._workflows.asyncio_support.timers import EARLY, seconds_left
 from leveret._workflows.replay.calls import tick
 
 if TYPE_CHECKING:
@@ -81,6 +81,13 @@ class ReplayOrder:
         for done, call in calls:
             await asyncio.wait([done], timeout=seconds_left(call.timers))
         return bool(calls)
+
+    def cancel_overdue(self) -> None:
+        """Cancel the calls that a failed `gather` has taken out of their timeout, if that would have ended."""
+        for call in self._calls.values():
+            is_overdue = call.timers and (seconds_left(call.timers) or 0) < EARLY and left_behind(call.branch)
+            if is_overdue and (task := call.branch[-1].task and call.branch[-1].task()):
+                task.cancel()
 
     async def take(self, rank: float) -> None:
         """Let a call wait until the other branches stand still, and none with a lower rank waits."""

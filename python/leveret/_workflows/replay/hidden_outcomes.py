@@ -81,6 +81,8 @@ class StoredOutcomes:
         The run has made the calls `met`. `is_new`: no earlier run has finished the last of them.
         """
         followed = {self._cancelled[name] for name in timeout.inside if name in self._cancelled} - timeout.inside
+        if followed and timeout.site == ANY_SITE and timeout.is_in_branch:  # all other branches have that site too
+            return ""
         if unmet := self._unmet_inside(timeout, met, only_same_code=bool(followed)):
             return unmet
         replayed = {
