@@ -478,6 +478,7 @@ def inspect(question: str, destination: str | None, as_json: bool) -> int:
 @click.option("-Q", "--queues", metavar="A,B", help="Only these queues. Default: all that can be found.")
 @click.option("--revoked", type=click.File("rb"), help="What `celery inspect revoked --json` has printed.")
 @click.option("--transport-options", type=json.loads, default="{}", metavar="JSON", help="Those of Celery's broker.")
+@click.option("--workers-exited", is_flag=True, help="All of Celery's workers have exited: move the jobs they held.")
 @click.option("-a", "--ack-messages", is_flag=True, hidden=True, expose_value=False)
 @click.option("-t", "--timeout", hidden=True, expose_value=False)
 @click.option("-n", "--limit", "-T", "--tasks", "some", hidden=True)
@@ -486,7 +487,7 @@ def inspect(question: str, destination: str | None, as_json: bool) -> int:
 def migrate(**options: Any) -> int:
     """Move waiting jobs from Celery's Redis or RabbitMQ to Leveret. Stop the workers of SOURCE first.
 
-    Exits with 1 if jobs have stayed.
+    Exits with 1 if jobs have stayed, or if a worker that is stopping may still hold some.
     """
     from leveret.celery._migrate import run
 

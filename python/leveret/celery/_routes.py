@@ -73,11 +73,11 @@ def _is_bound(queue: Any, key: str) -> bool:
     return re.fullmatch(pattern, f".{key}") is not None
 
 
-def queue_for_key(conf: Any, key: str) -> str:
-    """Return the queue that gets the messages with a routing key."""
-    bound = [_queue_name(each) for each in conf.task_queues or () if _is_bound(each, key)]
-    bound += [conf.task_default_queue] if key == conf.task_default_routing_key else []
-    return bound[0] if bound and key not in bound else key
+def queues_for_key(conf: Any, key: str) -> set[str]:
+    """Return the queues that the settings bind to a routing key. A queue of that name wins over patterns."""
+    bound = {_queue_name(each) for each in conf.task_queues or () if _is_bound(each, key)}
+    bound.update([conf.task_default_queue] if key == conf.task_default_routing_key else [])
+    return {key} if key in bound else bound
 
 
 def routed(app: Any, task: str, options: Mapping[str, Any], call: Any = None) -> dict[str, Any]:

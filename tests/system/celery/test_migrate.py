@@ -8,130 +8,23 @@ import signal
 import subprocess
 import sys
 import time
-import uuid
 from collections import Counter
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 
 import pytest
-from support.pages import BIN, blocks
+from support.celery_releases import EXITED, MOMENT, counts, reasons
+from support.pages import blocks
 from support.paths import ROOT
 from support.processes import LEVERET, PATIENCE, until
 from support.redis_server import RedisServer
 
 pytestmark = [pytest.mark.long("starts Celery and many commands"), pytest.mark.each_broker_in_ci]
 
-SHOP = """
-import json, os
-from datetime import *
-from decimal import Decimal
-from uuid import UUID
-from PACKAGE import Celery, chain, chord, group
-app = Celery("shop", broker=URL, backend=BACKEND)
-app.conf.leveret_priorities = {3: "high", 9: "low"}
-app.conf.task_routes = {"shop.mail": "mail"}
-VALUES = [datetime(2031, 2, 3, 4, 5, tzinfo=UTC), date(2031, 2, 3), Decimal("1.10"), UUID(int=7), b"\\xff"]
-LATER = datetime.fromisoformat(MOMENT)
-
-@app.task(bind=True)
-def add(self, *values):
-    with open("../runs", "a") as runs:
-        runs.write(json.dumps([self.request.id, "PACKAGE", repr(values)]) + "\\n")
-    return sum(sum(each) if type(each) is list else each for each in values)
-
-@app.task(bind=True)
-def mail(self, *args, **kwargs):
-    names = "retries root_id parent_id group timelimit tenant".split()
-    way = [self.request.delivery_info[name] for name in ("routing_key", "priority")]
-    has_values = [*args, kwargs] == [*VALUES, {"to": VALUES}]
-    with open("../mail", "w") as file:
-        json.dump([has_values, *way, self.request.expires[:13], *map(self.request.get, names)], file)
-"""
-MOMENT = time.strftime("%Y-%m-%dT12:00:00+00:00", time.gmtime(time.time() + 30 * 86_400))
 MAIL = """mail.apply_async(VALUES, {"to": VALUES}, task_id="mail 1", queue="letters", priority=3, retries=2,
     expires=LATER, root_id="root", parent_id="parent", group_id="group", time_limit=900, soft_time_limit=800,
     headers={"tenant": "north"})"""
 MAILED = [True, "letters", 3, MOMENT[:13], 2, "root", "parent", "group", [900, 800], "north"]
 NIGHT = pytest.mark.nightly("CI has time for one case of each of Celery's brokers")
-
-
-class Site:
-    """The two releases of a shop."""
-
-    def __init__(self, folder, old, new):
-        self.folder, self.old, self.new = folder, old, new
-        self.environment = {"PATH": f"{BIN}:{os.environ['PATH']}", "OLD": old, "NEW": new, "C_FORCE_ROOT": "1"}
-        backend = old if old.startswith("redis") else "cache+memory://"
-        for name, package, url, results in (("old", "celery", old, backend), ("new", "leveret.celery", new, "rpc://")):
-            (folder / name).mkdir()
-            text = SHOP.replace("PACKAGE", package).replace("URL", repr(url)).replace("BACKEND", repr(results))
-            (folder / name / "shop.py").write_text(text.replace("MOMENT", repr(MOMENT)))
-        (folder / "runs").touch()
-
-    def add(self, release, text):
-        with (self.folder / release / "shop.py").open("a") as file:
-            file.write(f"{text}\n")
-
-    def start(self, command, **more):
-        words = ["bash", "-c", command.replace("&& ", "&& exec ")]
-        return subprocess.Popen(words, cwd=self.folder, env=os.environ | self.environment, text=True, **more)
-
-    def run(self, command, expect=0, stdin=None):
-        with self.start(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
-            out, err = process.communicate(stdin, timeout=8 * PATIENCE)
-        assert process.returncode == expect, (command, out + err)
-        return out or err
-
-    def python(self, release, program):
-        return self.run(f"cd {release} && python -", stdin=f"from shop import *\n{program}")
-
-    def migrate(self, words='"$OLD" "$NEW"', expect=0):
-        out = self.run(f"cd new && leveret celery -A shop migrate {words} --json", expect)
-        return json.loads(out) if out.startswith("{") else out
-
-    def back(self, words="", expect=0):
-        return self.migrate(f'--back "$NEW" "$OLD" {words}', expect)
-
-    @contextmanager
-    def running(self, command, **more):
-        with self.start(command, **more) as process:
-            try:
-                yield process
-            finally:
-                process.terminate()
-
-    def runs(self):
-        return [
-            json.loads(line) for line in (self.folder / "runs").read_text().splitlines(keepends=True) if "\n" in line
-        ]
-
-    def mailed(self):
-        file = self.folder / "mail"
-        until(lambda: file.exists() and file.read_text().endswith("]"), "the mail")
-        return json.loads(file.read_text())
-
-
-@pytest.fixture
-def site_on(request, tmp_path, url_on):
-    with ExitStack() as stack:
-
-        def url(name):
-            if name == "redis":
-                return stack.enter_context(RedisServer("appendonly no")).url + "/3"
-            if not name.startswith("rabbitmq"):
-                return url_on(name)
-            host = request.getfixturevalue("node").add_vhost(uuid.uuid4().hex)
-            store = name.partition("+")[2]
-            return f"{host}?results={url(store)}" if store else host
-
-        yield lambda old, new: Site(tmp_path, url(old), url(new))
-
-
-def counts(report):
-    return report["moved"], report["revoked"], report["stayed"]
-
-
-def reasons(report):
-    return {each["id"]: each["why"] for each in report["left"]}
 
 
 @pytest.mark.parametrize(
@@ -239,7 +132,7 @@ if {has_chains}: (add.s(1) | add.s(2))()
         assert site.mailed() == MAILED
         until(lambda: len(site.runs()) == 3, "the jobs that are due")
     assert sorted(values[:5] for _, _, values in site.runs()) == ["(4,)", "(5,)", "([0, "]
-    assert counts(site.migrate()) == (1, 0, 0)
+    assert counts(site.migrate(EXITED)) == (1, 0, 0)
     assert counts(site.back(expect=1))[0] == 1
     site.python(
         "old",
@@ -303,15 +196,15 @@ def test_a_site_follows_the_manual_to_leveret_and_back(site_on, old, new):
         assert "still run" in site.run(migrate, expect=2)
         stop_old_worker()
         stop_old_sender = sender("old")  # one that the deployment has missed
-        site.run(migrate)
+        site.run(migrate, expect=(0, 1))
         stop_old_sender()
-        site.run(migrate)
+        site.run(f"{migrate} --workers-exited" if old == "rabbitmq" else migrate)
         site.python("new", "assert app.leveret.find_job('kept').state == 'scheduled'")
 
         stop_old_worker, stop_old_sender = worker(old_worker, "celery"), sender("old")
         assert "still run" in site.run(back, expect=2)
         stop_new_worker()
-        site.run(back)
+        site.run(back, expect=(0, 1))
         stop_new_sender()
         site.run(back)
         stop_old_sender()
@@ -320,7 +213,7 @@ def test_a_site_follows_the_manual_to_leveret_and_back(site_on, old, new):
     times = Counter(job for job, _, _ in site.runs())
     assert [run for run in site.runs() if times[run[0]] > 1] == []
     assert times.keys() == set(sent)
-    assert counts(site.migrate()) == (1, 0, 0)  # the job for next month
+    assert counts(site.migrate(EXITED)) == (1, 0, 0)  # the job for next month
 
 
 @NIGHT
@@ -334,7 +227,7 @@ from leveret._admin.waiting_jobs import run_now
 from leveret.celery._migrate import back
 def messages(client, queue, state, read=back.messages, **more):
     yield from read(client, queue, state, **more)
-    if (queue, state) == ("celery", "scheduled"):
+    if (queue, state) == ("celery", "scheduled") and app.leveret.job("due").state() == state:
         run_now(client, "due/1")
 back.messages = messages
 """,
@@ -372,9 +265,8 @@ redis.from_url(app.conf.broker_url).lpush("visitors", "ann")
 os._exit(0)
 """,
     )
-    site.add("new", "import kombu; app.conf.task_queues = [kombu.Queue('feeds', routing_key='feed.#')]")
     report = site.migrate(expect=1)
-    assert counts(report) == (0, 0, 2)
+    assert counts(report) == (0, 0, 3)
     assert "--transport-options" in reasons(report)[None]
     words = f""""$OLD" "$NEW" --transport-options '{json.dumps(options)}'"""
     assert "global_keyprefix" in site.back(expect=2)

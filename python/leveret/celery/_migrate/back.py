@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from datetime import UTC, datetime
-from importlib import import_module
 from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -20,9 +19,12 @@ from leveret._jobs.states import FINISHED
 from leveret._tasks.publishing import connection_of
 from leveret._types.arguments import JobLine, arguments, parameters_of
 from leveret.celery import _flows
-from leveret.celery._migrate.brokers import BATCH, Rabbit, check_redis_prefix, state_of
-from leveret.celery._sending import HEADER
-from leveret.celery._state import uuid
+from leveret.celery._migrate.brokers import BATCH, Waiting
+from leveret.celery._migrate.publisher import Publisher, Returning
+from leveret.celery._migrate.rabbitmq import Rabbit
+from leveret.celery._packing import unpacked
+from leveret.celery._sending import HEADER, Prepared
+from leveret.celery._state import stored_id, uuid
 from leveret.celery._values import arrived, for_each
 from leveret.celery.result import REDELIVERED
 
@@ -31,8 +33,7 @@ if TYPE_CHECKING:
 
     from leveret.celery._migrate.report import Report
 
-_FIRST_DELAY, _DELAYED_DELIVERY, _LONGEST_DELAY = "celery_delayed_27", "celery_delayed_delivery", 2**28 - 1
-"""Where Celery's delayed delivery begins and ends, and its most seconds."""
+_NOT_SINGLE = "it is in a chain or chord, has a callback, or is not a task of -A; let Leveret run it"
 _ANY = parameters_of(lambda *_args, **_kwargs: None, "")
 
 
@@ -54,56 +55,77 @@ class _Stored(NamedTuple):
     due: int
     reply: str
     is_running: bool = False
+    waiting: Waiting | None = None
+    """None if it is in a SQL database."""
 
 
 def _time(milliseconds: int | None) -> str | None:
     return datetime.fromtimestamp(milliseconds / 1000, UTC).isoformat() if milliseconds else None
 
 
+def _only_job(stored: _Stored, line: _Line) -> tuple[Prepared | None, bool]:
+    """Return the job of a chain of one task without callbacks, if this line walks one, and whether it was started."""
+    if line.task not in {_flows.WALK, _flows.WALK_PACKED}:
+        return None, False
+    chain = arguments(line, _ANY)[0][0]
+    steps, is_branch = chain["chain"], stored.reply.startswith("gate:") and "begun" not in chain
+    if is_branch or len(steps) != 1 or not _flows.is_plain(steps[0]):
+        return None, False
+    return steps[0].get("job"), line.has_steps or "begun" in chain
+
+
+def _headers(task: str, job: str, stored: dict[str, Any], retries: int) -> dict[str, Any]:
+    """Return Celery's headers for those of a job in Leveret."""
+    headers = dict(stored)
+    own = headers.pop(HEADER, {})
+    job = own.get("id", job)
+    headers |= {"lang": "py", "task": task, "id": job, "retries": retries, "root_id": own.get("root_id", job)}
+    headers |= {name: own.get(name) for name in ("eta", "expires", "group_index", "ignore_result", "parent_id")}
+    return headers | {"group": own.get("group_id"), "timelimit": [own.get("time_limit"), own.get("soft_time_limit")]}
+
+
 class Back:
     """Moves the jobs of an app's broker to a connection of kombu."""
 
     def __init__(self, app: Any, report: Report, celery: Any, likely: list[str], *, only: bool) -> None:
-        """Find the queues. Those of RabbitMQ are `likely` to have these names, and perhaps `only` these are wanted."""
-        self._app, self._report, self._celery = app, report, celery
+        """Check both sides. RabbitMQ's queues are `likely` to have these names, and perhaps `only` these are wanted."""
+        self._app, self._report, self._likely, self._only = app, report, likely, only
         self._client = client = connection_of(app.leveret).client()
-        self._only = likely if only else None
-        self._parts = [each for each in known_queues(client, likely=likely) if self._is_wanted(each.name)]
         report.check_stopped([each.name for each in workers(client) if any(map(self._is_wanted, each.queues))])
-        self._kombu = import_module("kombu")
-        self._producer = self._kombu.Producer(celery.channel())
-        self._is_amqp = celery.transport.driver_type == "amqp"
-        if self._is_amqp:
-            self._producer.channel.tx_select()  # one wait for a batch, where kombu would confirm each message
-        else:
-            report.notes += check_redis_prefix(celery)
-        # A worker of a quorum queue that holds jobs with an ETA takes no others.
-        self._delays_natively = self._is_amqp and state_of(celery, _FIRST_DELAY) is not None
-        self._declared: set[str] = set()
+        self._publisher = Publisher(app.conf, report, celery, needs_reader=not only)
         self._cancelled: dict[str, int] = {}
         """When jobs in RabbitMQ were cancelled, by their ids."""
+        self._counted: set[tuple[str, int]] = set()
+        """The jobs of a SQL database that have moved or stay. Each pass may show them again."""
+        self._alone: set[str] = set()
+        """The children that are the only task of their chain."""
 
     def _is_wanted(self, queue: str) -> bool:
-        return self._only is None or main_queue(queue) in self._only
+        return not self._only or main_queue(queue) in self._likely
+
+    def _parts(self) -> list[Any]:
+        return [each for each in known_queues(self._client, likely=self._likely) if self._is_wanted(each.name)]
 
     def run(self, own: Any) -> None:
         """Move all jobs. `own` is kombu's connection to Leveret's broker if that is RabbitMQ, and otherwise None."""
-        total = sum(each.ready + (each.delayed or 0) + (each.parked or 0) for each in self._parts)
+        parts, rabbit = self._parts(), None
+        if own is not None:
+            rabbit = Rabbit(own, [each.name for each in parts], "leveret.delay.32ms.v2.", lambda key: {key})
+            self._read_cancellations(rabbit)
+        total = sum(each.ready + (each.delayed or 0) + (each.parked or 0) for each in parts)
+        self._report.move_all(lambda: self._batches(rabbit), self._move, total)
+
+    def _batches(self, rabbit: Rabbit | None) -> Iterator[list[_Stored]]:
         stored = self._in_store() if self._client.abilities().keeps_gates else iter(())
-        for batch in self._report.over(iter(lambda: list(islice(stored, BATCH)), list[_Stored]()), total):
-            self._move([*{(each.id, each.data): each for each in batch}.values()])  # one that became due is read twice
-        if own is None:
-            return
-        rabbit = Rabbit(own, self._app.conf, [each.name for each in self._parts], "leveret.delay.32ms.v2.")
-        self._read_cancellations(rabbit)
-        for taken in self._report.over(rabbit.batches(), rabbit.total()):
-            wanted = [each for each in taken if self._is_wanted(each.queue)]
-            for each, is_done in zip(wanted, self._move([*map(_of_rabbitmq, wanted)]), strict=True):
-                each.is_done = is_done
+        while batch := list(islice(stored, BATCH)):
+            yield batch
+        for taken in rabbit.batches() if rabbit else ():
+            yield [_of_rabbitmq(each) for each in taken if self._is_wanted(each.queue)]
 
     def _in_store(self) -> Iterator[_Stored]:
+        parts = self._parts()
         for state in ("running", "parked", "scheduled", "queued"):  # the order in which jobs move
-            for part in self._parts:
+            for part in parts:
                 for each in messages(self._client, part.name, state, page=BATCH, in_store=True):
                     due = each.due if state == "scheduled" else 0
                     yield _Stored(part.name, each.id, each.data, due, each.reply, state == "running")
@@ -117,100 +139,102 @@ class Back:
             if last in self._cancelled:
                 return
 
-    def _move(self, batch: list[_Stored]) -> list[bool]:
-        """Move the jobs of messages. Tell for each message whether none of its jobs is left."""
-        done, client = [not self._report.dry_run] * len(batch), self._client
-        jobs: list[tuple[int, str, _Line]] = []
-        for place, each in enumerate(batch):
+    def _unfinished(self, batch: list[_Stored]) -> Iterator[tuple[_Stored, str, _Line]]:
+        """Yield the jobs of messages that would still run in Leveret, and that have not been counted."""
+        jobs: list[tuple[_Stored, str, _Line]] = []
+        for each in batch:
             for number, text in enumerate(each.data.splitlines(), 1):
                 try:
                     line = msgspec.json.decode(text, type=_Line)
                 except msgspec.DecodeError:  # from another program
                     line = _Line()
-                jobs.append((place, line.id if line.task and line.id else f"{each.id}/{number}", line))
-        seen_in = [each.id for each in batch]
-        states = client.job_states([job for _, job, _ in jobs], seen_in) if client.abilities().keeps_results else []
-        finished = {job for (_, job, _), state in zip(jobs, states, strict=False) if state in FINISHED}
-        moved: list[str] = []
-        for place, job, line in jobs:
-            queue = main_queue(batch[place].queue)
-            if job in finished or self._cancelled.get(job, -1) >= line.id_since or line.task == _flows.SKIP:
-                continue
-            try:
-                self._publish(batch[place], shown_id(job), line)
-                moved.append(job)
-                if states and not client.abilities().shows_waiting_jobs:  # RabbitMQ or its store may have a copy
-                    self._cancelled[job] = _core.wall_clock()
-                self._report.count(queue, "moved")
-            except (TypeError, ValueError) as error:
-                done[place] = False
-                self._report.stays(queue, shown_id(job), line.task or None, error)
-        if not self._report.dry_run:
-            if self._is_amqp:
-                self._producer.channel.tx_commit()
-            client.cancel(moved, messages=seen_in)
-        return done
+                jobs.append((each, line.id if line.task and line.id else f"{each.id}/{number}", line))
+        ids, client = [job for _, job, _ in jobs], self._client
+        states = client.job_states(ids, [each.id for each in batch]) if client.abilities().keeps_results else []
+        finished = {job for job, state in zip(ids, states, strict=False) if state in FINISHED}
+        for each, job, line in jobs:
+            has_ended = job in finished or self._cancelled.get(job, -1) >= line.id_since or line.task == _flows.SKIP
+            if not has_ended and (each.waiting or (job, line.id_since) not in self._counted):
+                yield each, job, line
 
-    def _publish(self, stored: _Stored, job: str, line: _Line) -> None:
-        """Publish a job in Celery's protocol 2. Raises TypeError or ValueError if it must stay."""
-        headers, queue = dict(line.headers or {}), main_queue(stored.queue)
-        own = headers.pop(HEADER, {})
+    def _move(self, batch: list[_Stored]) -> None:
+        """Move the jobs of messages, and mark those as done of which no job is left."""
+        can, ended = self._client.abilities(), list[str]()
+        for each in batch:
+            if each.waiting:
+                each.waiting.is_done = not self._report.dry_run
+        for each, job, line in self._unfinished(batch):
+            try:
+                if not self._hand_over(each, job, line):
+                    continue
+                ended.append(job)
+                if can.keeps_results and not can.shows_waiting_jobs:  # RabbitMQ or its store may have a copy
+                    self._cancelled[job] = _core.wall_clock()
+            except (TypeError, ValueError) as error:
+                if each.waiting:
+                    each.waiting.is_done = False
+                self._report.stays(main_queue(each.queue), shown_id(job), line.task or None, error)
+            if not each.waiting:
+                self._counted.add((job, line.id_since))
+        if not self._report.dry_run:
+            self._publisher.commit()
+            self._client.cancel(ended, messages=[each.id for each in batch])
+
+    def _hand_over(self, stored: _Stored, job: str, line: _Line) -> bool:
+        """Publish a job, and tell whether to cancel it now. Raises TypeError or ValueError if it must stay."""
         if stored.is_running or is_suspects(stored.queue):
             raise ValueError("it may have begun in a worker that was killed; let a Leveret worker finish it")
-        if line.task not in self._app.tasks or line.has_steps or stored.reply.startswith("gate:"):
-            raise ValueError("it is in a chain or chord, has a callback, or is not a task of -A; let Leveret run it")
+        only, is_started = _only_job(stored, line)
+        if only and is_started:  # the child goes back by itself, and the next pass ends this job
+            if (state := self._app.leveret.job(stored_id(only["id"])).state()) == "unknown":
+                raise ValueError(_NOT_SINGLE)
+            self._alone.add(stored_id(only["id"]))
+            return state in FINISHED
+        self._report.check_in_time()
+        found = self._of_chain(only) if only else self._of_line(stored, shown_id(job), line)
+        if (only or shown_id(job) in self._alone) and self._app.broker.cancelled([found.headers["id"]]):
+            self._report.count(found.queue, "revoked")
+        else:
+            self._publisher.publish(found)
+            self._report.count(found.queue, "moved")
+        return True
+
+    def _of_line(self, stored: _Stored, job: str, line: _Line) -> Returning:
+        is_awaited = stored.reply.startswith("gate:") and job not in self._alone
+        if line.task not in self._app.tasks or line.has_steps or is_awaited:
+            raise ValueError(_NOT_SINGLE)
         args, kwargs = for_each(arrived, *arguments(line, _ANY))
         kwargs.pop(REDELIVERED, None)
-        try:
-            body = import_module("kombu.utils.json").dumps([args, kwargs, {}])
-        except TypeError as error:
-            raise TypeError(f"Celery cannot send its arguments ({error}); let a Leveret worker finish it") from None
-        job = own.get("id", job)
-        headers |= {"lang": "py", "task": line.task, "id": job, "retries": line.retry_count, "eta": _time(stored.due)}
-        headers |= {"expires": own.get("expires") or _time(line.expires_at), "group": own.get("group_id")}
-        headers |= {name: own.get(name) for name in ("group_index", "ignore_result", "parent_id")}
-        headers |= {
-            "root_id": own.get("root_id", job),
-            "timelimit": [own.get("time_limit"), own.get("soft_time_limit")],
-        }
-        if self._report.dry_run:
-            return
-        self._declare(queue)
-        about = {"content_type": "application/json", "content_encoding": "utf-8", "delivery_mode": 2}
-        priority = self._priority(stored.queue, own.get("priority"))
-        key, delay = queue, min((stored.due - _core.wall_clock()) // 1000, _LONGEST_DELAY)
-        if self._delays_natively and delay > 0:
-            about["exchange"] = _FIRST_DELAY
-            key = import_module("kombu.transport.native_delayed_delivery").calculate_routing_key(delay, queue)
-        self._producer.publish(body, key, priority=priority, headers=headers, correlation_id=job, **about)
+        headers = _headers(line.task, job, line.headers or {}, line.retry_count) | {"eta": _time(stored.due)}
+        # A revoked job that came from Celery has expired here, while its header still has the sender's time.
+        if line.expires_at and (not headers["expires"] or line.expires_at <= max(stored.due, _core.wall_clock())):
+            headers["expires"] = _time(line.expires_at)
+        queue = main_queue(stored.queue)
+        level = next((each for each in ("high", "low") if _core.priority_queue(queue, each) in stored.queue), None)
+        return Returning(queue, headers, args, kwargs, self._priority(line.headers or {}, level), stored.due)
 
-    def _priority(self, part: str, given: Any) -> int:
+    def _of_chain(self, packed: Prepared) -> Returning:
+        if packed["task"] not in self._app.tasks:
+            raise ValueError(_NOT_SINGLE)
+        try:
+            job = unpacked(packed)
+        except Exception as error:  # noqa: BLE001 - from the application's classes
+            raise ValueError(f"its arguments cannot be read ({type(error).__name__}); let Leveret run it") from None
+        options = job["options"]
+        headers = _headers(job["task"], job["id"], options["headers"], options.get("retry_count", 0))
+        due = int(datetime.fromisoformat(headers["eta"]).timestamp() * 1000) if headers["eta"] else 0
+        priority = self._priority(options["headers"], options.get("priority"))
+        return Returning(options["queue"], headers, job["args"], job["kwargs"], priority, due)
+
+    def _priority(self, headers: dict[str, Any], level: str | None) -> int:
         """Return the number with which a job was sent, or else the first one that means its priority."""
-        level = next(
-            (each for each in ("high", "low") if _core.priority_queue(main_queue(part), each) in part), "normal"
-        )
+        given = headers.get(HEADER, {}).get("priority")
         numbers = [number for number, name in self._app.conf.leveret_priorities.items() if name == level]
         return given if type(given) is int else numbers[0] if numbers and level != "normal" else 0
 
-    def _declare(self, name: str) -> None:
-        """Create a queue as the app's Celery workers would. One that exists stays as it is, whatever its type."""
-        if name in self._declared:
-            return
-        conf, kombu = self._app.conf, self._kombu
-        self._declared.add(name)
-        if not (self._is_amqp and state_of(self._celery, name)):
-            kind = {"x-queue-type": "quorum"} if conf.get("task_default_queue_type") == "quorum" else {}
-            given = next((each for each in conf.task_queues or () if getattr(each, "name", "") == name), None)
-            queue = (given or kombu.Queue(name, kombu.Exchange(name), name, queue_arguments=kind))(
-                self._producer.channel
-            )
-            queue.max_priority = queue.max_priority or conf.task_queue_max_priority
-            queue.declare()
-        if self._delays_natively:
-            self._producer.channel.queue_bind(name, _DELAYED_DELIVERY, f"#.{name}")
 
-
-def _of_rabbitmq(each: Any) -> _Stored:
+def _of_rabbitmq(each: Waiting) -> _Stored:
     message = each.message
     due, about = int(message.headers.get("x-leveret-due", 0)), message.properties
-    return _Stored(each.queue, about.get("message_id") or uuid(), message.body, due, about.get("reply_to", ""))
+    reply = about.get("reply_to", "")
+    return _Stored(each.queue, about.get("message_id") or uuid(), message.body, due, reply, waiting=each)

@@ -14,6 +14,7 @@ from leveret import _core
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
 from leveret.celery import _flows
+from leveret.celery._migrate.formats import DECODED, FORMATS
 from leveret.celery._packing import queues
 from leveret.celery._sending import HEADER, Prepared, call_of, translated
 from leveret.celery._state import stored_id
@@ -26,8 +27,6 @@ if TYPE_CHECKING:
     from leveret.celery._migrate.brokers import Waiting
     from leveret.celery._migrate.report import Report
 
-_SAFE = {"application/json", "application/x-msgpack", "application/x-yaml"}
-"""The formats whose decoding runs no code of the sender's choice."""
 _AS_OPTIONS = ("group_index", "ignore_result", "parent_id", "retries", "root_id")
 _NOT_OF_APP = re.compile(
     "argsrepr|compression|eta|expires|group|group_index|id|ignore_result|kwargsrepr|lang|meth|origin|parent_id|"
@@ -53,8 +52,9 @@ def _decoded(message: Any) -> tuple[dict[str, Any], Any, Any, dict[str, Any]]:
     """Return the fields of a message in protocol 1 or 2, its arguments, and the signatures that follow it."""
     if message is None:
         raise ValueError("it is not a message of Celery; delete it")
-    if message.content_type not in _SAFE:
+    if message.content_type not in DECODED:
         raise ValueError(f"its format {message.content_type} is never decoded; let a Celery worker run it")
+    message.accept = DECODED
     try:
         body = message.decode()
         if hasattr(body, "keys"):
@@ -66,7 +66,9 @@ def _decoded(message: Any) -> tuple[dict[str, Any], Any, Any, dict[str, Any]]:
         fields = {**fields, "task": fields["task"], "id": str(fields["id"])}
         return fields, list(args or ()), dict(kwargs or {}), dict(following or {})
     except Exception as error:  # noqa: BLE001 - from any decoder, whose text may repeat an argument
-        remedy = "if it is a job, install its compression, and register its types in the app"
+        remedy = (
+            "if it is a job, install the packages for its format and compression, and register its types in the app"
+        )
         raise ValueError(f"its body cannot be read ({type(error).__name__}); {remedy}") from None
 
 
@@ -78,7 +80,9 @@ def _has_passed(moment: Any) -> bool:
 class Forward:
     """Stores Celery's messages at the broker of an app."""
 
-    def __init__(self, app: Any, report: Report, revoked: set[str]) -> None:
+    def __init__(self, app: Any, report: Report, revoked: set[str], *, moves_held: bool) -> None:
+        """`moves_held`: no worker of Celery can be running the jobs that it has taken."""
+        self._moves_held = moves_held
         self._app, self._report, self._revoked = app, report, revoked
         self._client = connection_of(app.leveret).client()
         self._answers = _core.SentQueue()
@@ -97,6 +101,8 @@ class Forward:
             raise ValueError(_IN_CHORD)
         for name in ("reply_to", "parent_id", "chord_size", *(options.pop("stamped_headers", None) or ())):
             options.pop(name, None)
+        if options.get("serializer") in FORMATS:
+            del options["serializer"]
         links = {name: [*map(self._signature, as_list(options.pop(name, None)))] for name in ("link", "link_error")}
         if (kind := given.get("subtask_type")) is None:
             options |= _EXPIRED if options.get("task_id") in self._revoked else {}
@@ -126,10 +132,25 @@ class Forward:
             options["expires"] = "9999-01-01T00:00:00"
         return options
 
+    def _check_free(self, each: Waiting, eta: Any) -> None:
+        """Raise ValueError if a job's queue is unknown, or if a worker of Celery may be running it."""
+        self._report.check_in_time()
+        if each.unrouted is not None:
+            raise ValueError(
+                "its routing key does not lead to exactly one known queue; add "
+                f'kombu.Queue(NAME, routing_key="{each.unrouted}") to the app\'s task_queues'
+            )
+        if each.is_held and not self._moves_held and (not eta or _has_passed(eta)):
+            raise ValueError(
+                "a Celery worker has taken it, and may be running it; when all have exited, run the command again "
+                "with --workers-exited"
+            )
+
     def _job(self, each: Waiting) -> _Job:
         """Return the job for a message. This calls neither `apply_async` nor signals: the sender has done that."""
         app, (fields, args, kwargs, following) = self._app, _decoded(each.message)
         task, job_id = fields["task"], fields["id"]
+        self._check_free(each, fields.get("eta"))
         if following.get("chord") or task == "celery.chord_unlock":
             raise ValueError(_IN_CHORD)
         job: Prepared = {"task": task, "id": job_id, "args": args, "kwargs": kwargs}

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import ssl
 from contextlib import AbstractContextManager, nullcontext, suppress
+from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl
 
@@ -17,16 +19,19 @@ from leveret._tasks.publishing import connection_of
 from leveret.celery._flows import PASSING
 from leveret.celery._loading import import_tasks
 from leveret.celery._migrate.back import Back
-from leveret.celery._migrate.brokers import Rabbit, Redis, connected
+from leveret.celery._migrate.brokers import Waiting, connected, is_rabbitmq
+from leveret.celery._migrate.celery_workers import has_had_workers, running_workers
 from leveret.celery._migrate.forward import Forward
+from leveret.celery._migrate.rabbitmq import Rabbit, state_of
+from leveret.celery._migrate.redis_lists import Redis
 from leveret.celery._migrate.report import Report
-from leveret.celery._routes import declared_queues
+from leveret.celery._routes import declared_queues, queues_for_key
 from leveret.celery._state import uuid
 from leveret.cli import _common
 from leveret.errors import BrokerUnavailable, NotFound
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
 _OF_CELERY = {"amqp", "amqps", "pyamqp", "redis", "rediss", "redis+socket", "sentinel"}
 
@@ -37,7 +42,7 @@ def _may_be_celerys(url: str) -> bool:
 
 def _check_apart(celery: Any, url: str) -> None:
     """Raise ValueError if Leveret's URL leads to Celery's virtual host. Only the server knows all of its names."""
-    if celery.transport.driver_type != "amqp" or not url.startswith("amqp"):
+    if not is_rabbitmq(celery) or not url.startswith("amqp"):
         return
     channel, name = celery.default_channel, f"leveret-migrate-{uuid()}"
     channel.queue_declare(name, durable=True, auto_delete=False, arguments={"x-expires": 600_000})
@@ -56,7 +61,7 @@ def _through_kombu(url: str) -> AbstractContextManager[Any]:
         return nullcontext()
     server, query = _core.rabbitmq_servers(url)[0], dict(parse_qsl(_core.split_results(url)[0].partition("?")[2]))
     tls = {"certfile": server.certfile or None, "keyfile": server.keyfile or None, "ca_certs": query.get("cacertfile")}
-    checks = {} if query.get("verify") == "none" else {"cert_reqs": ssl.CERT_REQUIRED, "server_hostname": server.host}
+    checks = {"cert_reqs": ssl.CERT_NONE} if query.get("verify") == "none" else {}
     login = {"userid": server.user, "password": server.password, "login_method": query.get("auth_mechanism")}
     address = f"amqp://{f'[{server.host}]' if ':' in server.host else server.host}:{server.port}"
     return connected(address, {}, virtual_host=server.vhost, ssl=server.tls and tls | checks, **login)
@@ -70,25 +75,58 @@ def _revoked(file: Any) -> set[str]:
     return {job for jobs in by_worker.values() for job in jobs}
 
 
-def _forward(app: Any, report: Report, celery: Any, queues: list[str], *, only: bool, revoked: set[str]) -> None:  # noqa: PLR0913 - from the command line
-    source: Rabbit | Redis
-    if celery.transport.driver_type == "amqp":
-        source = Rabbit(celery, app.conf, queues, "celery_delayed_")
-        batches = source.batches()
-        if not only:
+@dataclass
+class _ToLeveret:
+    """A run from Celery to Leveret."""
+
+    app: Any
+    report: Report
+    queues: list[str]
+    only: bool
+    revoked: set[str]
+    workers_exited: bool
+
+    def from_rabbitmq(self, celery: Any) -> None:
+        conf, report = self.app.conf, self.report
+
+        def bound(key: str) -> set[str]:  # AMQP cannot read bindings
+            return queues_for_key(conf, key) or ({key} if key and state_of(celery, key) else set())
+
+        source = Rabbit(celery, self.queues, "celery_delayed_", bound)
+        if not self.only:
             found = ", ".join(source.queues) or "none"
-            report.notes.append(f"RabbitMQ cannot list its queues; found {found}; name any others with -Q")
-    else:
-        source = Redis(celery, app.conf, queues, only=only)
-        batches, revoked = source.batches(dry_run=report.dry_run), revoked | source.revoked
-        for name, jobs in source.unread.items():
-            remedy = "give its global_keyprefix and sep with --transport-options, or name its queue with -Q"
-            report.stays(name, None, None, f"a list of {counted(jobs, 'job')} without a known queue; {remedy}", jobs)
-    report.check_stopped(source.workers())
-    forward = Forward(app, report, revoked)
-    for batch in report.over(batches, source.total()):
+            report.note(f"RabbitMQ cannot list its queues; found {found}; name any others with -Q")
+        self._check_stopped(source.workers())
+        self._move(source.batches, source.total())
+        if not self.workers_exited and has_had_workers(celery, conf):
+            report.is_unsure = True
+            report.note(
+                "a Celery worker that is stopping may still hold jobs, which RabbitMQ does not show; when all have "
+                "exited, run the command again with --workers-exited"
+            )
+
+    def from_redis(self, celery: Any) -> None:
+        conf, report = self.app.conf, self.report
+        source = Redis(celery, conf, self.queues, only=self.only)
+        report.note(*source.keys.doubts())
+        running = running_workers(celery, conf)
+        self._check_stopped([it.name for it in running if it.queues is None or any(map(source.is_wanted, it.queues))])
+        self.revoked.update(source.revoked())
+        with nullcontext() if report.dry_run else source.locked():
+            self._move(partial(source.batches, dry_run=report.dry_run), source.total())
+        for name, jobs in source.unread().items():
+            remedy = "give its global_keyprefix, sep or unacked_key with --transport-options, or name its queue with -Q"
+            report.stays(name, None, None, f"{counted(jobs, 'job')} under an unknown key; {remedy}", jobs)
+
+    def _check_stopped(self, running: list[str]) -> None:
+        self.report.check_stopped(running)
+        self.workers_exited |= bool(running)  # a dry run on a live site predicts the run after their exit
+
+    def _move(self, read: Callable[[], Iterable[list[Waiting]]], total: int) -> None:
+        forward = Forward(self.app, self.report, self.revoked, moves_held=self.workers_exited)
+        wanted = set(self.queues) if self.only else None
         try:
-            forward.move([each for each in batch if not only or each.queue in queues])
+            self.report.move_all(read, lambda batch: forward.move([it for it in batch if it.may_be_in(wanted)]), total)
         except PASSING as error:
             cause = str(error).partition(";")[0]
             raise BrokerUnavailable(f"{cause}; no job is lost; check DESTINATION, and run the command again") from error
@@ -119,8 +157,12 @@ def migrate(load: Callable[[], Any], chosen: list[str], options: dict[str, Any])
         of_tasks = [task.queue for task in app.leveret.tasks.values()]
         queues = chosen or [*dict.fromkeys([*declared_queues(app.conf), *of_tasks, *read])]
         if not is_back:
-            report.notes += [] if read else [f"no worker reads {connection.url} now; check that URL, and start one"]
-            _forward(app, report, celery, queues, only=bool(chosen), revoked=revoked)
+            if not read:
+                report.note(f"no worker reads {connection.url} now; check that URL, and start one")
+            run = _ToLeveret(app, report, queues, bool(chosen), revoked, options["workers_exited"])
+            (run.from_rabbitmq if is_rabbitmq(celery) else run.from_redis)(celery)
+            if read and (unread := report.filled_queues().difference(read)):
+                report.note(f"no worker reads these queues now; start one with -Q {','.join(sorted(unread))}")
             return report.end(celery.as_uri(), connection.url)
         with _through_kombu(url) as own:
             Back(app, report, celery, queues, only=bool(chosen)).run(own)

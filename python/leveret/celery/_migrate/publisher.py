@@ -1,0 +1,127 @@
+"""Publishes jobs to Celery's broker, in a place and a format in which its workers will run them."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from leveret import _core
+from leveret.celery._migrate.brokers import is_rabbitmq
+from leveret.celery._migrate.celery_workers import running_workers
+from leveret.celery._migrate.formats import FORMATS, accepted, body_in
+from leveret.celery._migrate.rabbitmq import state_of
+from leveret.celery._migrate.redis_keys import RedisKeys
+
+if TYPE_CHECKING:
+    from leveret.celery._migrate.report import Report
+
+_FIRST_DELAY, _DELAYED_DELIVERY, _DELAY_BITS = "celery_delayed_27", "celery_delayed_delivery", 28
+"""Where Celery's delayed delivery begins and ends, and the words of a routing key that give its seconds."""
+
+
+class Returning(NamedTuple):
+    """A job in Celery's protocol 2."""
+
+    queue: str
+    headers: dict[str, Any]
+    args: list[Any]
+    kwargs: dict[str, Any]
+    priority: int
+    due: int
+    """Milliseconds since 1970, or 0."""
+
+
+class Publisher:
+    """Celery's side of the way back."""
+
+    def __init__(self, conf: Any, report: Report, celery: Any, *, needs_reader: bool) -> None:
+        """With `needs_reader`, a job stays if workers run and none reads its queue. Raises ValueError."""
+        self._conf, self._report, self._celery, self._needs_reader = conf, report, celery, needs_reader
+        self._channel = celery.channel()
+        self._producer = import_module("kombu").Producer(self._channel)
+        self._is_amqp = is_rabbitmq(celery)
+        self._has_priorities = self._is_amqp or self._knows_lists(RedisKeys(celery))
+        if self._is_amqp:
+            self._channel.tx_select()  # one wait for a batch, where kombu would confirm each message
+        elif not self._has_priorities:
+            self._channel.priority_steps = [0]
+        # A worker of a quorum queue that holds jobs with an ETA takes no others.
+        self._delays_natively = self._is_amqp and state_of(celery, _FIRST_DELAY) is not None
+        self._declared: set[str] = set()
+        self._workers = running_workers(celery, conf)
+        self._accepted = accepted(conf)
+
+    def _knows_lists(self, keys: RedisKeys) -> bool:
+        """Tell whether the names of the lists for priorities are known. Raises ValueError if that of no list is."""
+        given, others = self._celery.transport_options, keys.used_prefixes - {keys.prefix}
+        if others and not keys.is_prefix_sure:
+            raise ValueError(
+                f'cannot migrate: Celery has queues there under the key prefix "{min(others)}"; '
+                'give the global_keyprefix of this site with --transport-options, or "" if it has none'
+            )
+        self._report.note(*keys.doubts())
+        steps = given.get("priority_steps")
+        knows_sep = not keys.has_other_sep and bool(keys.used_prefixes or "sep" in given)
+        if steps and 0 not in steps and not knows_sep:
+            raise ValueError(
+                "cannot migrate with priority_steps that lack 0: give Celery's sep with --transport-options"
+            )
+        return bool(steps) and knows_sep
+
+    def _format(self, queue: str, task: str) -> str:
+        """Return the format for a job. Raises ValueError if a worker may delete the job, or none would get it."""
+        readers = [each for each in self._workers if each.formats and (each.queues is None or queue in each.queues)]
+        for each in readers:
+            if each.tasks is not None and task not in each.tasks:
+                raise ValueError(f"{each.name} lacks its task, and would delete it; let a Leveret worker finish it")
+        if not readers and not all(each.formats for each in self._workers):
+            raise ValueError(
+                "a Celery worker does not answer, so it may accept no format that is installed here; run the command "
+                "again when it is idle, or stop it and give the app its accept_content"
+            )
+        if self._workers and not readers and self._needs_reader:
+            raise ValueError("no Celery worker reads its queue; start one, or name the queue with -Q")
+        asked = readers or self._workers
+        found = [name for name in FORMATS if all(name in each.formats for each in asked)] if asked else self._accepted
+        if not found:
+            raise ValueError("Celery accepts no format that is installed here; add json to its accept_content")
+        if not asked:
+            self._report.note(f"no Celery worker answers; the jobs are in {found[0]}, by the app's accept_content")
+        return found[0]
+
+    def publish(self, job: Returning) -> None:
+        """Publish a job, except in a dry run. Raises TypeError or ValueError if it must stay."""
+        about = body_in(self._format(job.queue, job.headers["task"]), job.args, job.kwargs)
+        if job.priority and not self._has_priorities:
+            self._report.note(
+                "jobs with a priority go to the plain list of their queue, which Celery reads first; to keep "
+                "priorities, give Celery's priority_steps and sep with --transport-options"
+            )
+        if self._report.dry_run:
+            return
+        if self._is_amqp and job.queue not in self._declared:  # on Redis, workers read a list without any binding
+            self._declare(job.queue)
+        key, delay = job.queue, min((job.due - _core.wall_clock()) // 1000, 2**_DELAY_BITS - 1)
+        if self._delays_natively and delay > 0:
+            about["exchange"] = _FIRST_DELAY
+            key = import_module("kombu.transport.native_delayed_delivery").calculate_routing_key(delay, key)
+        about |= {"priority": job.priority, "headers": job.headers, "correlation_id": job.headers["id"]}
+        self._producer.publish(routing_key=key, delivery_mode=2, **about)
+
+    def commit(self) -> None:
+        """Wait until the broker has stored all that was published."""
+        if self._is_amqp:
+            self._channel.tx_commit()
+
+    def _declare(self, name: str) -> None:
+        """Create a queue as the app's Celery workers would. One that exists stays as it is, whatever its type."""
+        conf, kombu = self._conf, import_module("kombu")
+        if not state_of(self._celery, name):
+            kind = {"x-queue-type": "quorum"} if conf.get("task_default_queue_type") == "quorum" else {}
+            given = next((each for each in conf.task_queues or () if getattr(each, "name", "") == name), None)
+            queue = (given or kombu.Queue(name, queue_arguments=kind))(self._channel)
+            queue.max_priority = queue.max_priority or conf.task_queue_max_priority
+            queue.declare()
+        if self._delays_natively:  # with "#", the queue "mail" would also get the jobs for "bulk.mail"
+            self._channel.queue_bind(name, _DELAYED_DELIVERY, "*." * _DELAY_BITS + name)
+        self._declared.add(name)

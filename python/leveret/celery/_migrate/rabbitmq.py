@@ -1,0 +1,101 @@
+"""Reads queues of RabbitMQ through kombu. A message stays in its queue until it is marked as done."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from functools import cache, partial
+from importlib import import_module
+from itertools import count, takewhile
+from typing import TYPE_CHECKING, Any
+
+from leveret.celery._migrate.brokers import BATCH, PATIENCE, Waiting, in_one_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+_DELAY = re.compile(r"^([01]\.){28,29}")
+"""The start of a delayed message's routing key. Celery has 28 levels of delays, and Leveret 29."""
+
+
+def state_of(connection: Any, queue: str) -> Any:
+    """Return the counts of a queue of RabbitMQ. If it is missing, return None: that resets the default channel."""
+    with suppress(import_module("amqp").NotFound):
+        return connection.default_channel.queue_declare(queue, passive=True)
+    return None
+
+
+class Rabbit:
+    """Queues of RabbitMQ. Messages that stay are held until the connection closes, so each is seen once."""
+
+    def __init__(self, connection: Any, queues: list[str], levels: str, bound: Callable[[str], set[str]]) -> None:
+        """`levels` names the queues of delayed messages, without their number. `bound` gives a routing key's queues."""
+        self._bound = cache(bound)
+        self._connection = connection
+        self._channel = connection.channel()
+        self._state = partial(state_of, connection)
+        self._levels = [*takewhile(self._state, (f"{levels}{level}" for level in count()))]
+        self.queues = [*filter(self._state, queues)]
+        self._late: dict[str, list[Any]] = {}
+        """Messages that were received at the end of a pass, for the next one."""
+
+    def _size(self, queue: str) -> int:
+        return int(getattr(self._state(queue), "message_count", 0))
+
+    def workers(self) -> list[str]:
+        """Name the workers that read the queues."""
+        return [f"a consumer of {queue}" for queue in self.queues if self._state(queue).consumer_count]
+
+    def total(self) -> int:
+        """Count the messages."""
+        return sum(map(self._size, self._levels + self.queues))
+
+    def batches(self) -> Iterator[list[Waiting]]:
+        """Yield the messages that wait now. The order is the one in which delayed messages move, so none is missed."""
+        for queue in (*reversed(self._levels), *self.queues):
+            left = size = self._size(queue)
+            if late := self._late.pop(queue, []):
+                yield from self._batch(queue, late)
+            while left and (wanted := min(left, BATCH, self._size(queue))):
+                taken = self._take(queue, wanted)
+                left -= len(taken)
+                yield from self._batch(queue, taken)
+            # A channel passes 32 acknowledgements on to a quorum queue, and the others when those are stored. Closing
+            # it loses them. Each of these calls waits for the queue's log.
+            got = [self._channel.basic_get(queue) for _ in range(2 if size or late else 0)]
+            self._late[queue] = [self._channel.message_to_python(each) for each in got if each]
+
+    def _batch(self, queue: str, messages: list[Any]) -> Iterator[list[Waiting]]:
+        yield (batch := [self._waiting(queue, each) for each in messages])
+        for each in batch:
+            if each.is_done:
+                each.message.ack()
+
+    def _waiting(self, queue: str, message: Any) -> Waiting:
+        if queue not in self._levels:
+            return Waiting(queue, message)
+        key = _DELAY.sub("", message.delivery_info["routing_key"])
+        return in_one_of(self._bound(key), key, message, queue)
+
+    def _take(self, queue: str, wanted: int) -> list[Any]:
+        """Receive messages. Each batch has a new consumer, because held messages fill the prefetch of their own."""
+        taken: list[Any] = []
+        self._channel.basic_qos(0, wanted, a_global=False)
+        consumer = self._channel.basic_consume(queue, callback=taken.append)
+        with suppress(TimeoutError):  # some may have expired
+            while len(taken) < wanted:
+                self._connection.drain_events(timeout=1)
+        self._channel.basic_cancel(consumer)
+        return [*map(self._channel.message_to_python, taken)]
+
+    def stream(self, name: str) -> Iterator[Any]:
+        """Yield the messages of a stream from its start, and then wait for more."""
+        taken: list[Any] = []
+        with self._connection.channel() as channel:
+            channel.basic_qos(0, BATCH, a_global=False)
+            channel.basic_consume(name, callback=taken.append, arguments={"x-stream-offset": "first"})
+            while True:
+                self._connection.drain_events(timeout=PATIENCE)
+                while taken:
+                    channel.basic_ack(taken[0].delivery_tag)
+                    yield channel.message_to_python(taken.pop(0))
