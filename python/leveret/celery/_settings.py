@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import math
+import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
-from leveret._base.config import KEYS, present
+from leveret._base.config import KEYS, WorkerProcess, present
 from leveret.celery._imports import by_name
 from leveret.celery._noting import doctor_goes_on
 from leveret.celery._refusals import REMEDIES, refusal
@@ -193,7 +194,8 @@ class Settings:
         """Return what the program has set."""
         if self._first_use is not None or type(self._source) is str:
             self.load()
-        if name in _VARIABLES and (value := present().variables.get(_VARIABLES[name])):
+        variables = WorkerProcess.kept.variables if WorkerProcess.kept else os.environ  # `present` makes a system call
+        if name in _VARIABLES and (value := variables.get(_VARIABLES[name])):
             return value
         value = self.changes.get(name, _ABSENT)
         if value is not _ABSENT or (self._source is None and not self._added):
