@@ -11,6 +11,7 @@ from enum import Enum
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
+from leveret import _core
 from leveret._base.blocking import new_lock
 from leveret._base.clock import now
 from leveret._base.errors import Unsupported, Waiting
@@ -142,7 +143,7 @@ class Run:
     @property
     def is_cut_off(self) -> bool:
         """Whether the worker stops, and its grace period has ended."""
-        return (left := self.probe.grace_left()) is not None and left <= _CLOCK_TICK
+        return _core.is_cut_off() or ((left := self.probe.grace_left()) is not None and left <= _CLOCK_TICK)
 
     def grace_is_short(self) -> bool:
         """Return whether the worker stops, and might cut off a step that is somewhat slower than the slowest so far."""
