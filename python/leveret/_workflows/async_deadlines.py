@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from leveret._base.clock import now
 from leveret._workflows.replay.calls import inside_step
@@ -27,7 +27,7 @@ class _StepTimer:
 
     def __init__(self, deadline: Deadline, step: str) -> None:
         self._deadline, self._step = deadline, step
-        self._task: Any = asyncio.current_task()
+        self._task = cast("asyncio.Task[Any]", asyncio.current_task())
         self._cancelling: int = self._task.cancelling()
         self._has_fired = self._has_calls = False
         self._loop = asyncio.get_running_loop()

@@ -19,6 +19,7 @@ from leveret._jobs.steps_format import STEP
 from leveret._workflows.async_deadlines import await_siblings
 from leveret._workflows.asyncio_support.interface import AsyncioSupport
 from leveret._workflows.journal.journal import Journal
+from leveret._workflows.replay.call_sites import stack_of
 from leveret._workflows.replay.calls import Call, inside_step
 from leveret._workflows.replay.deadlines import Deadline, innermost, within
 from leveret._workflows.replay.decision import Replay
@@ -49,11 +50,11 @@ def _run_now(coroutine: Coroutine[Any, None, T]) -> T:
     raise AssertionError("the decision on a plain call has suspended")
 
 
-def _is_in_event_loop() -> bool:
+def _current_task() -> asyncio.Task[Any] | None:
     try:
-        return bool(asyncio.get_running_loop())
-    except RuntimeError:
-        return False
+        return asyncio.current_task()
+    except RuntimeError:  # no event loop runs
+        return None
 
 
 class Steps:
@@ -154,8 +155,8 @@ class Steps:
     def timeout(self, name: str, time: float | timedelta | datetime) -> Generator[None]:
         """Do what `CurrentJob.timeout` describes."""
         self.replay.admit("timeout", name)
-        deadline = Deadline(self.run, name, time)
-        if not _is_in_event_loop():  # there the first call stores it, in a thread
+        deadline = Deadline(self.run, name, time, stack_of(task) if (task := _current_task()) else ())
+        if task is None:  # otherwise the first call stores it, in a thread
             with self.recording_outage():
                 deadline.store(self.journal)
         try:

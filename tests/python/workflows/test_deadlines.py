@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import threading
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 
 import leveret
@@ -293,12 +293,18 @@ async def in_group(work, seconds):
         group.create_task(work)
 
 
+async def on_one_line(work, seconds):
+    with closing(work):
+        async with asyncio.timeout(seconds), await asyncio.sleep(0.001, nullcontext()):
+            await work
+
+
 async def directly(work, seconds):
     async with asyncio.timeout(seconds):
         await work
 
 
-@pytest.mark.parametrize("limited", [asyncio.wait_for, in_group])
+@pytest.mark.parametrize("limited", [asyncio.wait_for, in_group, on_one_line])
 @pytest.mark.parametrize("fallback", ["return", "raise", "later"])
 def test_a_paid_job_that_another_timeout_would_mislead_stops_and_is_logged_once(app, caplog, limited, fallback):
     paid = []
@@ -350,3 +356,36 @@ def test_a_step_that_a_deployment_has_added_does_not_time_out_past_a_payment(app
     end = outcome(app, flow)
     assert paid == ["card"]
     assert "job.timeout" in end.message
+
+
+@pytest.mark.parametrize("parts", ["lag card", "stock lag card", "slow card"])
+def test_a_job_that_has_timed_out_keeps_its_way_when_a_deployment_brings_job_timeout(app, clock, parts):
+    done = []
+
+    async def pay(job):
+        for part in parts.split():
+            if part == "lag":
+                await asyncio.sleep(0 if done else 100)
+            else:
+                await job.step_async(
+                    part, *((done.append, part) if part == "card" else (asyncio.sleep, 100 * (part == "slow")))
+                )
+
+    async def old(job):
+        async with asyncio.timeout(30):
+            await pay(job)
+
+    async def new(job):
+        with job.timeout("payment", 30):
+            await pay(job)
+
+    async def flow():
+        try:
+            await (new if done else old)(job := current_job())
+        except TimeoutError:
+            await job.step_async("invoice", done.append, "invoice")
+        await job.sleep_async("pause", 1)
+        await job.sleep_async("another", 1)
+
+    new.__code__ = new.__code__.replace(co_name="old")
+    assert (outcome(app, flow), done, round(clock.seconds)) == (None, ["invoice"], 30)

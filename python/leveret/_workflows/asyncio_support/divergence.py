@@ -20,8 +20,9 @@ from leveret._workflows.asyncio_support.replay_order import LAST
 from leveret._workflows.asyncio_support.timeout_scopes import Scope, Scopes, run_scopes, scopes_around
 from leveret._workflows.asyncio_support.timers import EARLY
 from leveret._workflows.journal.entries import lazy_property
+from leveret._workflows.replay.call_sites import ANY_SITE, may_be_same
 from leveret._workflows.replay.calls import inside_step, is_older_sibling, is_within
-from leveret._workflows.replay.hidden_outcomes import ANY_SITE, EndedTimeout, StoredOutcomes, may_be_same
+from leveret._workflows.replay.hidden_outcomes import EndedTimeout, StoredOutcomes
 from leveret._workflows.waiting import leaves
 
 if TYPE_CHECKING:

@@ -14,10 +14,11 @@ from leveret._workflows.asyncio_support.divergence import Divergence
 from leveret._workflows.asyncio_support.postponing import await_cancellations, await_due_timeouts, postponing_timeouts
 from leveret._workflows.asyncio_support.replay_order import LAST, ReplayOrder
 from leveret._workflows.asyncio_support.running_steps import INTERRUPTIONS, RunningSteps
-from leveret._workflows.asyncio_support.timeout_scopes import run_scopes
+from leveret._workflows.asyncio_support.timeout_scopes import run_scopes, scopes_around
 from leveret._workflows.asyncio_support.timeouts import Timeouts
 from leveret._workflows.asyncio_support.timers import timers_around
 from leveret._workflows.replay.calls import Call, inside_step
+from leveret._workflows.replay.deadlines import innermost
 from leveret._workflows.run import Mistake
 from leveret._workflows.waiting import wait_of
 
@@ -73,6 +74,11 @@ class AsyncioSupport:
             await self.at_store(call, self._divergence.go_on, call)
 
     def meet(self, call: Call) -> None:
+        if (deadline := innermost.get()) and self._journal.read(call.key) is None and not scopes_around():
+            # A deployment may have put it in the place of a timeout that has ended.
+            is_owed = not self.has_own_loop and self._timeouts.pass_to_deadline(call)
+            if is_owed or self._replay.early_timeouts.was_replaced_by(deadline, self._run.names):
+                deadline.end()
         self._timeouts.meet(call)
 
     async def await_turn(self, call: Call) -> None:

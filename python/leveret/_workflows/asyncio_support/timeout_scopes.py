@@ -2,53 +2,28 @@
 
 from __future__ import annotations
 
-import inspect
 import time
 import weakref
-import zlib
 from collections import deque
 from contextvars import ContextVar
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from leveret._workflows.asyncio_support.branches import here
+from leveret._workflows.replay.call_sites import Stack, site_of
 from leveret._workflows.replay.calls import NO_TIME, inside_step, tick
 
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
     from concurrent.futures import Future
-    from types import CodeType
 
-__all__ = ["Scope", "Scopes", "run_scopes", "scopes_around", "stack_of"]
+__all__ = ["Scope", "Scopes", "run_scopes", "scopes_around"]
 
 run_scopes: ContextVar[Scopes | None] = ContextVar("leveret.scopes", default=None)
 """Set once the handler's task has made a timer or another task."""
 _MOST_ENDED = 10_000
 """As many as a job may have steps. In a job without steps, nothing takes them out."""
-Stack = tuple[tuple["CodeType", int], ...]
-"""The program's coroutines in a task, each with its line."""
-_ASYNC = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
-
-
-def stack_of(task: asyncio.Task[Any]) -> Stack:
-    """Return where the caller's task is."""
-    found: list[tuple[CodeType, int]] = []
-    frame, first = inspect.currentframe(), getattr(task.get_coro(), "cr_frame", None)
-    while frame is not None:
-        code = frame.f_code
-        if code.co_flags & _ASYNC and not str(frame.f_globals.get("__name__")).startswith(("asyncio.", "leveret.")):
-            found.append((code, frame.f_lineno))
-        frame = None if frame is first else frame.f_back
-    return tuple(found)
-
-
-def site_of(stack: Stack) -> str:
-    """Return three checksums: of the names of the functions, of their code, and of the lines in them."""
-    names = [code.co_name for code, _ in stack]
-    codes = [(zlib.crc32(code.co_code), zlib.crc32(code.co_linetable)) for code, _ in stack]
-    lines = [line - code.co_firstlineno for code, line in stack]
-    return " ".join(f"{zlib.crc32(ascii(each).encode()):x}" for each in (names, codes, lines))
 
 
 class Scope:
@@ -111,8 +86,8 @@ class Scopes:
         """Begin without any. A task that the handler has made by `asyncio.Task` may not know the handler's."""
         self.task: Callable[[], asyncio.Task[Any] | None] = weakref.ref(task) if task else lambda: None
         self.ended = deque[Scope](maxlen=_MOST_ENDED)
-        self.newest: weakref.WeakKeyDictionary[object, dict[Stack, Scope]] = weakref.WeakKeyDictionary()
-        """By task and call site."""
+        self.newest: weakref.WeakKeyDictionary[object, dict[tuple[Stack, bool], Scope]] = weakref.WeakKeyDictionary()
+        """By task and call site. A line may set a second timer inside its first."""
 
 
 def scopes_around() -> list[Scope]:

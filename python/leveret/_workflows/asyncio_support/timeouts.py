@@ -23,8 +23,9 @@ from leveret._workflows.asyncio_support.internals import check_internals
 from leveret._workflows.asyncio_support.timeout_scopes import Scope, run_scopes, scopes_around
 from leveret._workflows.asyncio_support.timers import EARLY, Timer, drop_timer, observe, timer_or, timers_around, watch
 from leveret._workflows.journal.entries import lazy_property
+from leveret._workflows.replay.call_sites import ANY_SITE
 from leveret._workflows.replay.calls import Call, is_within, tick
-from leveret._workflows.replay.hidden_outcomes import ANY_SITE
+from leveret._workflows.replay.deadlines import innermost
 from leveret._workflows.waiting import final
 
 if TYPE_CHECKING:
@@ -192,7 +193,7 @@ class Timeouts:
         """Wait for the turn of a call's stored failure. If it was cancelled, wait until that happens again."""
         if not earlier.cancelled_after or earlier.timeout:
             await order.take(earlier.at)
-        if earlier.cancelled_after:
+        if earlier.cancelled_after and not (earlier.timeout and innermost.get() and not scopes_around()):
             for timer in call.timers[earlier.timeout - 1 : earlier.timeout]:
                 if timer.is_set:
                     timer.fire()
@@ -230,6 +231,14 @@ class Timeouts:
             if name not in self._failures.unmet or (entry.then in self._met and not self._unmet_steps):
                 self._owed.pop(name, None)
         return list(self._owed.values())
+
+    def pass_to_deadline(self, call: Call) -> bool:
+        """Return whether an owed timeout was around a call, and owe it no more."""
+        owed, met = self._owed.copy().items(), {call.name, *self._met} if self._owed else set[str]()
+        names = {name for name, (entry, _, its) in owed if is_within(call.branch, its) and entry.then not in met}
+        names &= self._failures.unmet
+        self._failures.unmet.difference_update(names)
+        return bool(names)
 
     def holds(self, rank: float) -> bool:
         """Return whether the turn of this rank must wait for a timeout."""

@@ -19,7 +19,8 @@ from typing import TYPE_CHECKING, Any
 from leveret._workflows.asyncio_support.branches import here, make_task, watched
 from leveret._workflows.asyncio_support.internals import EXPIRING
 from leveret._workflows.asyncio_support.postponing import postpone
-from leveret._workflows.asyncio_support.timeout_scopes import Scope, Scopes, run_scopes, stack_of
+from leveret._workflows.asyncio_support.timeout_scopes import Scope, Scopes, run_scopes
+from leveret._workflows.replay.call_sites import stack_of
 from leveret._workflows.replay.calls import tick
 
 if TYPE_CHECKING:
@@ -154,7 +155,8 @@ def _open_scope(task: asyncio.Task[Any]) -> Scope | None:
     scope, scopes = Scope(stack_of(task)), run_scopes.get()
     if scopes is None or not (scope.stack or scope.branch):
         return None
-    scopes.newest.setdefault(task, {})[scope.stack] = scope
+    first = (newest := scopes.newest.setdefault(task, {})).get((scope.stack, False))
+    newest[scope.stack, first is not None and first.is_open] = scope
     return scope
 
 

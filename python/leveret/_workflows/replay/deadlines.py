@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
     from leveret._jobs.steps_format import Kind
     from leveret._workflows.journal.journal import Journal
+    from leveret._workflows.replay.call_sites import Stack
     from leveret._workflows.replay.calls import Call
     from leveret._workflows.run import Run
 
@@ -35,20 +36,19 @@ innermost: ContextVar[Deadline | None] = ContextVar("leveret.deadline", default=
 class Deadline:
     """That of one `with job.timeout(…)`, in one run. Thread-safe."""
 
-    def __init__(self, run: Run, name: str, time: float | timedelta | datetime) -> None:
+    def __init__(self, run: Run, name: str, time: float | timedelta | datetime, stack: Stack) -> None:
         """Create it inside the caller's deadlines. Raises TypeError or ValueError for an invalid time."""
         try:
             until = moment(time, "time") if isinstance(time, datetime) else now() + signed_milliseconds(time, "time")
         except (TypeError, ValueError) as error:
             raise run.refusal("timeout", name, str(error), type(error)) from None
-        self.name = name
+        self.name, self.stack = name, stack
         self.until = until
         """In milliseconds since 1970. The stored time replaces it."""
         self.is_stored = False
         self.calls: dict[Call, str | None] = {}
         """Those that are going on in its block, each with the step in whose function it was made."""
         self._outer = innermost.get()
-        self._has_raised = False
         self._storing = new_lock()
 
     @property
@@ -58,8 +58,12 @@ class Deadline:
 
     @property
     def has_passed(self) -> bool:
-        """Whether it has, also if this clock is behind that of an earlier run, or is a test engine's."""
-        return self._has_raised or self.until <= now()
+        """Whether no call may begin any more."""
+        return self.until <= now()
+
+    def end(self) -> None:
+        """Let it have passed for the rest of this run."""
+        self.until = min(self.until, now())
 
     def must_ask_store(self, journal: Journal) -> bool:
         """Return whether `store` would block."""
@@ -90,7 +94,8 @@ class Deadline:
                 yield
         except TimedOut as error:
             for each in deadlines:
-                each._has_raised |= each.name == deadline_of(error)  # noqa: SLF001 - of this class
+                if each.name == deadline_of(error):
+                    each.end()  # this clock may be behind that of an earlier run, or be a test engine's
             raise
         finally:
             for each in deadlines:

@@ -10,20 +10,12 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._jobs.steps_format import CUT, FAILED, STEP, TIMEOUT, UNTIL, WAIT
 from leveret._workflows.journal.step_errors import read_entry
+from leveret._workflows.replay.call_sites import ANY_SITE, may_be_same
 
 if TYPE_CHECKING:
     from leveret._workflows.journal.entries import Entries
 
-__all__ = ["ANY_SITE", "EndedTimeout", "StoredOutcomes", "may_be_same"]
-
-ANY_SITE = "0 0 0"
-"""The call site of a timeout whose start was not seen."""
-
-
-def may_be_same(one: str, other: str) -> bool:
-    """Compare two call sites. After a deployment has changed one of their functions, the lines say nothing."""
-    mine, its = one.split(), other.split()
-    return one == other or (mine[0] == its[0] and mine[1] != its[1])
+__all__ = ["EndedTimeout", "StoredOutcomes"]
 
 
 class EndedTimeout(NamedTuple):
