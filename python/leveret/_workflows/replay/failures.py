@@ -60,7 +60,8 @@ class _Failure:
         self.had_no_time = time.monotonic() - call.began_at < NO_TIME
         self._tasks = [task for each in call.branch if (task := each.task and each.task())]
         self.is_cancelled = isinstance(error, asyncio.CancelledError)
-        self.timer = next((each for each in call.timers if each.has_fired and self.is_cancelled), None)
+        # Of nested timeouts that end together, the outermost raises.
+        self.timer = next((each for each in reversed(call.timers) if each.has_fired and self.is_cancelled), None)
         self.facts = StoredError(
             at=time.time_ns() // 1000,
             cancelled_after=lasted if self.is_cancelled else 0,
@@ -86,6 +87,11 @@ class _Failure:
         """Whether it is a timer that has cancelled nothing. Python 3.11's `wait_for` returns a result that is ready."""
         scope = self.timer and self.timer.owner and self.timer.scope
         return bool(scope and not scope.ended)
+
+    @property
+    def may_be_anywhere(self) -> bool:
+        """Whether it is a cancellation without a branch. A task that is older than the hooks of its loop has none."""
+        return self.is_cancelled and not self.call.branch
 
     def is_raised_as(self, error: BaseException) -> bool:
         """Return whether an exception is this very failure. A timeout gives a cancellation another type."""
@@ -201,6 +207,8 @@ class Failures:
         seen = {id(each) for each in leaves(handled)}
         due = {each for each in found if not is_older_sibling(call.branch, each.call.branch, each.tick)}
         due.update(each for each in found if id(each.error) in seen)
+        if handled is not None and any(map(_cancellation_in, leaves(handled))):
+            due.update(each for each in found if each.may_be_anywhere)
         # A sibling hears of a failure by being cancelled.
         heard = max((each.tick for each in due if each.is_cancelled and each.timer is None), default=0)
         if isinstance(handled, asyncio.CancelledError) and all(each.error is not handled for each in due):
@@ -249,7 +257,8 @@ class Failures:
                 found = list(self._held[_Hold.NOTHING])
             cuts = [each for each in found if isinstance(each, _Cut)]
             for failure in found:
-                is_inside = any(at < failure.tick and is_within(failure.call.branch, its) for at, its in ended)
+                around = (at for at, its in ended if failure.may_be_anywhere or is_within(failure.call.branch, its))
+                is_inside = any(at < failure.tick for at in around)
                 if (
                     failure.timer
                     or (failure.is_cancelled and is_inside)
