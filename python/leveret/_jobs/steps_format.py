@@ -106,6 +106,10 @@ class Step(msgspec.Struct, omit_defaults=True):
     """The queue and the task of an only child, which saves reading the gate `sent`."""
     blocks: list[tuple[str, str]] = []
     """The timeouts of asyncio around the call: see leveret._workflows.replay.hidden_outcomes."""
+    within: dict[str, int] = {}
+    """By the name of each `job.timeout` around the call: the milliseconds for which its run had been in that block."""
+    is_in_branch: bool = False
+    """Whether another task than the handler's has made the call. Stored only inside a timeout."""
     wants: Any = None
     """The type for which a `receive` asks: see leveret._jobs.wanted. Earlier releases do not store it."""
     refused: int = 0

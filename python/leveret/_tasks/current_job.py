@@ -299,7 +299,7 @@ class CurrentJob:
 
         return await self._steps.awaiting("undo", step_async, name, function, args, kwargs)
 
-    def timeout(self, name: str, time: float | timedelta | datetime, /) -> AbstractContextManager[None]:
+    def timeout(self, name: str, time: float | timedelta | datetime, /) -> AbstractContextManager[None, None]:
         """Give the steps, waits and children in a `with` block a stored deadline. Coroutines use a plain `with` too.
 
         A call that has finished returns its outcome, however late the job goes on. After the deadline, new calls and

@@ -8,18 +8,39 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from leveret._base.clock import now
 from leveret._workflows.replay.calls import inside_step
 from leveret._workflows.replay.deadlines import past_deadline
+from leveret._workflows.waiting import final
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
+    from contextlib import AbstractContextManager
 
     from leveret._workflows.replay.deadlines import Deadline
     from leveret._workflows.run import Run
 
-__all__ = ["await_in_time", "await_siblings"]
+__all__ = ["Block", "await_in_time", "await_siblings"]
 
 T = TypeVar("T")
 
 _POLL_INTERVAL = 0.01
+
+
+class Block:
+    """What `job.timeout` returns. It explains the `async with` that `asyncio.timeout` leaves behind."""
+
+    def __init__(self, manager: AbstractContextManager[None]) -> None:
+        self._manager = manager
+
+    def __enter__(self) -> None:
+        self._manager.__enter__()
+
+    def __exit__(self, *error: Any) -> None:  # noqa: PYI036 - they are passed on
+        self._manager.__exit__(*error)
+
+    async def __aenter__(self) -> None:
+        raise final(TypeError('cannot use job.timeout with "async with": it awaits nothing; write a plain "with"'))
+
+    async def __aexit__(self, *_error: object) -> None:
+        """Never called."""
 
 
 class _StepTimer:

@@ -70,6 +70,10 @@ class Mistake(Enum):
         "has raised its cancellation before it came to its finished steps, so its undo may miss them; if a deployment "
         "has added a call in front of them, give that call only to new jobs with version=…"
     )
+    timed_out_before_steps = (
+        "has raised a timeout before its other branches came to their finished steps, so its fallback may miss them; "
+        "unless a deployment has dropped those steps, catch TimeoutError inside each branch"
+    )
     newer_version = (
         "has jobs that began with a higher version than this worker has, so it returns them to their queue; start a "
         "worker with that version within 10 minutes, or they are dead"

@@ -12,15 +12,16 @@ import msgspec
 
 from leveret._base.awaiting import callers_loop
 from leveret._base.blocking import warn_of_blocking
+from leveret._base.clock import now
 from leveret._base.errors import BrokerUnavailable, Error, PublishUnknown, Reject, RetryAfter, TimedOut, Waiting
 from leveret._base.step_threads import store_outcome
 from leveret._base.worker_failures import is_worker_failure, returning
 from leveret._jobs.steps_format import STEP
-from leveret._workflows.async_deadlines import await_siblings
+from leveret._workflows.async_deadlines import Block, await_siblings
 from leveret._workflows.asyncio_support.interface import AsyncioSupport
 from leveret._workflows.journal.journal import Journal
 from leveret._workflows.replay.call_sites import stack_of
-from leveret._workflows.replay.calls import Call, inside_step
+from leveret._workflows.replay.calls import Call, current_branch, inside_step
 from leveret._workflows.replay.deadlines import Deadline, innermost, within
 from leveret._workflows.replay.decision import Replay
 from leveret._workflows.replay.other_ways import check_end
@@ -146,14 +147,26 @@ class Steps:
                 return await work()
         except TimedOut as error:
             for each in deadline.with_outer:
-                if each.name == deadline_of(error) and call.earlier is None:  # a stored failure has had its turn
-                    with self.loop.order.away():
-                        await await_siblings(each, self.loop.stand_still)
+                if each.name == deadline_of(error):
+                    await self._await_others(each, call)
             raise
 
-    @contextmanager
-    def timeout(self, name: str, time: float | timedelta | datetime) -> Generator[None]:
+    async def _await_others(self, deadline: Deadline, call: Call) -> None:
+        """Wait until the other branches in a deadline have their outcomes, before a call raises its TimedOut."""
+        is_own = deadline.step == inside_step.get()  # otherwise the step around the call does this
+        unmet = await self.replay.catching_up.unmet(deadline.name, is_in_branch=bool(call.branch)) if is_own else {}
+        with self.loop.order.away():
+            if unmet:
+                await self.replay.catching_up.wait(unmet)
+            if unmet or call.earlier is None:  # a stored failure has had its turn
+                await await_siblings(deadline, self.loop.stand_still)
+
+    def timeout(self, name: str, time: float | timedelta | datetime) -> Block:
         """Do what `CurrentJob.timeout` describes."""
+        return Block(self._timeout(name, time))
+
+    @contextmanager
+    def _timeout(self, name: str, time: float | timedelta | datetime) -> Generator[None]:
         self.replay.admit("timeout", name)
         deadline = Deadline(self.run, name, time, stack_of(task) if (task := _current_task()) else ())
         if task is None:  # otherwise the first call stores it, in a thread
@@ -187,8 +200,8 @@ class Steps:
             if call.is_dropped:
                 self.run.names.discard(call.name)
             elif call.name and error not in self.outages:
-                call.blocks = self.loop.blocks(call.name)
-                self.replay.failures.record(call, error)
+                around = {"blocks": self.loop.blocks(call.name)} if deadline_of(error) else self.around(call.name)
+                self.replay.failures.record(call, error, **around)
             raise
         finally:
             self._going.discard(call)
@@ -245,10 +258,18 @@ class Steps:
             with suppress(ValueError):  # the garbage collector closes a coroutine in another context
                 inside_step.reset(token)
 
+    def around(self, name: str) -> dict[str, Any]:
+        """Return the members of a `Step` that describe the timeouts around the caller's call."""
+        found: dict[str, Any] = {"blocks": blocks} if (blocks := self.loop.blocks(name)) else {}
+        if (deadline := innermost.get()) is not None:
+            own = (each for each in deadline.with_outer if each.step == inside_step.get())
+            found["within"] = {each.name: max(0, now() - each.entered) for each in own}
+        return found | {"is_in_branch": True} if found and current_branch.get() else found
+
     def put_step(self, kind: Kind, name: str, members: bytes) -> Step | None:
         """Do what `Journal.put_step` does, and add the timeouts around the caller."""
-        if blocks := self.loop.blocks(name):
-            members = b'%s,"blocks":%s}' % (members[:-1], msgspec.json.encode(blocks))
+        if around := self.around(name):
+            members = b"%s,%s" % (members[:-1], msgspec.json.encode(around)[1:])
         return self.journal.put_step(kind, name, members)
 
     # The end of the run

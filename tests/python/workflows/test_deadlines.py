@@ -285,6 +285,47 @@ def test_middleware_may_set_it(app, is_async):
     assert 'the deadline "all" has passed' in end.message
 
 
+def test_async_with_gets_an_explanation(app):
+    async def flow():
+        async with current_job().timeout("payment", 30):
+            pass
+
+    assert 'write a plain "with"' in outcome(app, flow).message
+
+
+@pytest.mark.usefixtures("clock")
+@pytest.mark.parametrize("is_stored", [True, False])
+@pytest.mark.parametrize("shape", ["gather", "pays in a task", "hangs in a task", "dropped"])
+def test_a_later_run_times_out_only_when_a_slow_branch_has_its_stored_result(app, shape, is_stored):
+    known = []
+
+    async def flow():
+        job, paid = current_job(), []
+
+        async def pay():
+            await asyncio.sleep(5)
+            if not (shape == "dropped" and known):
+                paid.append(await job.step_async("card", str, "card"))
+
+        async def both():
+            branches = [pay(), job.step_async("stock", asyncio.sleep, 100)][:: -1 if "hangs" in shape else 1]
+            if "task" not in shape:
+                return await asyncio.gather(*branches)
+            async with asyncio.TaskGroup() as group:
+                group.create_task(branches[0])
+                return await branches[1]
+
+        try:
+            with job.timeout("payment", 30) if is_stored else nullcontext():
+                await directly(both(), None if is_stored else 30)
+        except* TimeoutError:
+            known.append(paid.copy())
+        await job.sleep_async("pause", 1)
+
+    with pytest.warns(RuntimeWarning, match="may miss them") if shape == "dropped" and is_stored else nullcontext():
+        assert (outcome(app, flow), known) == (None, [["card"], [] if shape == "dropped" else ["card"]])
+
+
 # Other kinds of timeouts
 
 

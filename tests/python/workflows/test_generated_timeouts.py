@@ -70,7 +70,7 @@ ASYNC, FORKS = ("async", "own loop"), ("gather", "group")
 ANY_WORKFLOW = (
     workflows(ASYNC, CALLS, ("asyncio", "wait_for", "job"), FORKS)
     | workflows(ASYNC, CALLS, ("anyio", "job"), FORKS)
-    | workflows(ASYNC, CALLS + THREADS, ("job",), FORKS)
+    | workflows(ASYNC, (*CALLS, *THREADS, "late step"), ("job",), FORKS)
     | workflows(("plain",), CALLS, ("job",), ())
 )
 
@@ -168,6 +168,9 @@ class Run:
                 await self.ask(job, "start", name, self.children(name, word))
             case "results":
                 await self.ask(self.started[name], "results")
+            case "late step":  # its branch takes time in each run
+                await asyncio.sleep(0.1)
+                await self.call(name, "step")
             case _:
                 function = self.function if self.is_plain or word in THREADS else self.coroutine
                 with suppress(LookupError):
@@ -260,7 +263,7 @@ def check(ledger, error):
     assert len(effects) == len({*effects}), "a step has run twice"
     for name in ledger.deadlines:
         if (fallback := f"{name}fallback") in effects:
-            inside = {each for each, word in words.items() if each.startswith(f"{name}a") and word in CALLS + THREADS}
+            inside = {each for each, word in words.items() if each.startswith(f"{name}a") and f"{each}a0." not in words}
             assert not inside <= {*effects}, f"all calls in {name} have finished, and its fallback has run too"
             assert not inside & {*effects[effects.index(fallback) :]}, f"{name} has gone on after its fallback"
             may_run_again = "failure" in map(words.get, inside)  # a failure is stored only by the next call

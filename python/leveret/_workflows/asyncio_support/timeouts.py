@@ -51,6 +51,7 @@ class Timeouts:
 
     def __init__(self, replay: Replay) -> None:
         self._journal, self._failures = replay.journal, replay.failures
+        self._catching_up = replay.catching_up
         self._calls: list[tuple[int, Branch, str]] = []
         self._cuts: set[tuple[Timer, Branch]] = set()
         self._counts = Counter[str]()
@@ -188,9 +189,13 @@ class Timeouts:
         if timer.has_fired:
             self._owed.pop(name, None)
 
-    @staticmethod
-    async def repeat(call: Call, earlier: StoredError, order: ReplayOrder) -> None:
+    async def repeat(self, call: Call, earlier: StoredError, order: ReplayOrder) -> None:
         """Wait for the turn of a call's stored failure. If it was cancelled, wait until that happens again."""
+        for scope in (each.scope for each in call.timers[earlier.timeout - 1 : earlier.timeout] if each.scope):
+            key, is_in_branch = (scope.site, scope.first), call.branch != scope.branch
+            if unmet := await self._catching_up.unmet(key, is_in_branch=is_in_branch):
+                with order.away():
+                    await self._catching_up.wait(unmet, earlier.cancelled_after)
         if not earlier.cancelled_after or earlier.timeout:
             await order.take(earlier.at)
         if earlier.cancelled_after and not (earlier.timeout and innermost.get() and not scopes_around()):

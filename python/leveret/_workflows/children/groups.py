@@ -114,10 +114,8 @@ def _send(steps: Steps, name: str, jobs: Iterable[Any], carrying: Callable[[Any]
         only = None if children else (one.envelope.queue, spec.name)
         children += 1
     if children == 0:
-        return steps.journal.put(STEP + name, Step("start", blocks=steps.loop.blocks(name)))
-    stored = Step(
-        "start", group=sender.group(), children=children, until=until, only=only, blocks=steps.loop.blocks(name)
-    )
+        return steps.journal.put(STEP + name, Step("start", **steps.around(name)))
+    stored = Step("start", group=sender.group(), children=children, until=until, only=only, **steps.around(name))
     for copy in _take_copies(steps):
         sender.keep(*copy)
     steps.journal.version.store()

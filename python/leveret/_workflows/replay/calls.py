@@ -59,8 +59,6 @@ class Call:
 
     earlier: StoredError | None = None
     """Set if it has failed in an earlier run."""
-    blocks: Sequence[tuple[str, str]] = ()
-    """Once it has failed: the timeouts around it, as they are stored."""
     has_begun = False
     """Whether the decision has let it go on to its operation."""
     has_waited = False

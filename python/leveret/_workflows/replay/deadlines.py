@@ -45,6 +45,9 @@ class Deadline:
         self.name, self.stack = name, stack
         self.until = until
         """In milliseconds since 1970. The stored time replaces it."""
+        self.step = inside_step.get()
+        self.entered = now()
+        """When this run came to it."""
         self.is_stored = False
         self.calls: dict[Call, str | None] = {}
         """Those that are going on in its block, each with the step in whose function it was made."""
@@ -121,7 +124,8 @@ def earliest() -> Deadline | None:
 
 def past_deadline(run: Run, kind: Kind, name: str, deadline: str, *, has_begun: bool = True) -> Exception:
     """Return the error of a call that a deadline has ended."""
-    why = f'the deadline "{deadline}" has passed; catch TimeoutError around its job.timeout, or give new jobs more time'
+    remedy = "catch TimeoutError around its job.timeout (with except* for a task group), or give new jobs more time"
+    why = f'the deadline "{deadline}" has passed; {remedy}'
     return of_deadline(run.refusal(kind, name, why, TimedOut), deadline, has_begun=has_begun)
 
 

@@ -33,6 +33,7 @@ from leveret._jobs.steps_format import STEP, check_name
 from leveret._workflows.journal.step_errors import read_error
 from leveret._workflows.replay.calls import inside_step
 from leveret._workflows.replay.catching import Catch
+from leveret._workflows.replay.catching_up import CatchingUp
 from leveret._workflows.replay.deadlines import check_deadline
 from leveret._workflows.replay.early_timeouts import EarlyTimeouts
 from leveret._workflows.replay.failures import Failures
@@ -83,6 +84,7 @@ class Replay:
         self.catch = Catch(run, journal)
         self.failures = Failures(run, journal, self.catch)
         self.early_timeouts = EarlyTimeouts(journal, self.failures)
+        self.catching_up = CatchingUp(run, journal)
         self.undos = Undos(self.failures, journal.classes)
         self.caught: set[str] = set()
         """The gates of children whose failure the handler has got as an exception."""

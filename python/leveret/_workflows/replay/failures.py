@@ -14,7 +14,7 @@ import time
 from collections import Counter
 from concurrent import futures
 from enum import IntEnum
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -68,7 +68,6 @@ class _Failure:
             timeout=0 if self.timer is None else call.timers.index(self.timer) + 1,
             is_found=call.has_found(error),
             was_last=was_last,
-            blocks=[*call.blocks],
         )
         self.hold = _Hold.NOTHING
         """In this run."""
@@ -215,6 +214,7 @@ class Failures:
             heard = tick()
         due.update(each for each in found if each.tick < heard)
         may_undo = call.method in {"undo", "call", "start"} and not self._catch.follows(call)
+        may_undo &= not any(map(deadline_of, leaves(handled)))  # which has waited for the other branches
         for each in due:
             if isinstance(each, _Cut) and each.raised is None and not isinstance(handled, asyncio.CancelledError):
                 each.raised = list(leaves(handled))
@@ -339,11 +339,14 @@ class Failures:
         """Record that the store was away. Only a call of this name may follow in this run."""
         self._outage = self._outage or (name, error)
 
-    def record(self, call: Call, error: BaseException) -> None:
-        """Record the failure of a call."""
+    def record(self, call: Call, error: BaseException, **around: Any) -> None:
+        """Record the failure of a call, with the members of its entry that describe the timeouts around it."""
         if call.has_found(error) and not call.branch:  # in a branch, its place in the order counts
             return
-        self._add(_Failure(call, error, time.monotonic() - self._began, was_last=self._run.job.last_attempt))
+        failure = _Failure(call, error, time.monotonic() - self._began, was_last=self._run.job.last_attempt)
+        if call.earlier is None:
+            failure.facts = msgspec.structs.replace(failure.facts, **around)
+        self._add(failure)
 
     def record_cut(self, call: Call, *, after: str) -> None:
         """Record a cut, with the name of the last call before it."""
