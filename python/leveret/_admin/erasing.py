@@ -5,10 +5,12 @@ Dashboards have errors in histories of their own. They learn of an erasure by th
 
 from __future__ import annotations
 
+import logging
+import shlex
 import time
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from leveret._admin.finished import recorded_jobs
+from leveret._admin.finished import capped_jobs, recorded_jobs
 from leveret._admin.job_filter import filter_of_arguments, undecided_text
 from leveret._admin.lookup import has_place
 from leveret._admin.names import without_suspects
@@ -44,6 +46,8 @@ class Chosen(NamedTuple):
     """After a search: for each id that may be used again, when the matching jobs got it. Other jobs with it stay."""
     undecided: Sequence[str] = ()
     """Finished jobs that stay because they only may match: see `Filter.means`."""
+    unsearched: str = ""
+    """A warning, if there are results whose arguments the search could not read."""
 
 
 class Erased(NamedTuple):
@@ -107,7 +111,31 @@ def choose(client: Client, meant: Filter, action: LongAction | None = None) -> C
     for id_, time_ in filter(is_finished.get, is_finished):
         since.setdefault(id_, []).extend(() if is_made(id_) else (time_,))
     unfinished = [id_ for (id_, _), finished in is_finished.items() if not finished]
-    return Chosen([*since], sorted(queues), unfinished, since, undecided)
+    return Chosen([*since], sorted(queues), unfinished, since, undecided, _unsearched(client, meant))
+
+
+def _unsearched(client: Client, meant: Filter) -> str:
+    """Describe the results that may match although the search has not found them, and how to remove them."""
+    if not meant.contains or not client.abilities().keeps_gates:
+        return ""
+    count = newest = 0
+    options = {f"--queue {shlex.quote(queue)}" for queue in meant.queues}
+    tasks: set[str | None] = set()
+    for job in capped_jobs(client, meant):
+        count, newest = count + 1, max(newest, job.time or 0)
+        options.add(f"--state {job.state}")
+        tasks.add(job.task)
+    if not count:
+        return ""
+    if None not in tasks:  # the object of another program has none
+        options.update(f"--task {shlex.quote(str(task))}" for task in tasks)
+    if (age := (now() - newest) // 1000) > 0:
+        options.add(f"--older {age}s")
+    return (
+        f"could not search {counted(count, 'finished job')} whose arguments the cap on results has dropped; their "
+        "results stay until they expire. Erase them by their ids, or together with all such jobs of that age: "
+        f"leveret jobs erase {' '.join(sorted(options))}"
+    )
 
 
 def _unlisted(
@@ -189,6 +217,8 @@ def erase_for_app(client: Client, tasks: Mapping[str, Any], ids: object, **given
     if ids is None:
         chosen = action.find(lambda: choose(client, meant))
         count = action.checked("erased", erase(client, chosen, action).jobs)
+        if chosen.unsearched:
+            logging.getLogger("leveret.actions").warning("erase %s", chosen.unsearched)
         if chosen.undecided:
             why = undecided_text(chosen.undecided, "use the app that has their tasks")
             raise ValueError(f"erased {counted(count, 'job')}, but {why}")

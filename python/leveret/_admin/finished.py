@@ -10,6 +10,7 @@ from leveret._admin.calls import part_of
 from leveret._admin.jobs import Job, job_of, sent
 from leveret._admin.names import main_queue
 from leveret._jobs.last_start import last_start
+from leveret._jobs.states import FINAL
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
 
 _AT_ONCE = 100
 """Messages whose results are fetched together."""
+_CAPPED = re.compile(rb',"capped":true,"cut_from":[0-9]+}$', re.MULTILINE)
 _NUMBERED = re.compile(r"(?:[0-9]{1,18}(?:\.[0-9]{1,18})?)?")
 
 
@@ -97,6 +99,17 @@ def jobs_of(client: Client, records: list[Record], states: Container[str]) -> It
         for record in some:
             own = ended.pop((record.message, record.data), [])
             yield record, sorted(own, key=lambda job: (job.view.finished, job.number), reverse=True)
+
+
+def capped_jobs(client: Client, meant: Filter) -> Iterator[Job]:
+    """Yield the jobs with a result whose arguments the cap has dropped, if they fit the filter but for `contains`."""
+    queues = set(map(main_queue, meant.queues))
+    states = set(FINAL) & set(meant.states or FINAL)
+    rest = meant._replace(contains="")
+    for page, _ in record_pages(client, "capped", ""):
+        for _, ended in jobs_of(client, [each for each in page if _CAPPED.search(each.data or b"")], states):
+            jobs = (each.job() for each in ended if _CAPPED.search(each.view.line))
+            yield from (job for job in jobs if rest.fits(job) and (not queues or main_queue(job.queue) in queues))
 
 
 def recorded_jobs(client: Client, meant: Filter) -> Iterator[Job]:

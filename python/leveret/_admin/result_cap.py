@@ -12,6 +12,7 @@ if TYPE_CHECKING:
 
 _CAP = "cap on results"
 _DROPPED = "dropped results"
+_DROPPED_ARGUMENTS = "dropped arguments"
 _DEFAULT = 1 << 30
 _STAYS = 1000 * 365 * 86_400_000
 
@@ -48,7 +49,7 @@ def read_cap(client: Client) -> ResultCap:
 
 def set_cap(client: Client, size: int) -> None:
     """Set the cap for all programs of the store, and forget what the earlier one has dropped."""
-    for key, value in ((_CAP, str(size)), (_DROPPED, "")):
+    for key, value in ((_CAP, str(size)), (_DROPPED, ""), (_DROPPED_ARGUMENTS, "")):
         found = client.exchange(key, "", "", 0)
         while found != value:
             found = client.exchange(key, found, value, _STAYS)

@@ -136,6 +136,8 @@ def erase(
             _common.confirm(f"erase {count}", f"Erase {count} at {broker.where()} for good?")
         done = erasing.erase(broker, chosen, action)
         notes = [] if jobs else unseen(broker, meant._replace(states=states or FINISHED))
+        if chosen.unsearched:
+            notes = [*notes, _common.plain(f"warning: {chosen.unsearched}")]
         if as_json:
             left = {"unfinished": done.unfinished, "unknown": done.unknown, "notes": notes}
             _common.emit({"url": _common.shown_url(url), "erased": done.jobs, **left, **interruption(action)})

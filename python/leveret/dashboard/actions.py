@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from leveret._admin.dead_jobs import Selection, count_dead
-from leveret._admin.erasing import choose, erase
+from leveret._admin.erasing import Chosen, choose, erase
 from leveret._admin.job_filter import undecided_text
 from leveret._admin.lookup import cancel, find_job
 from leveret._admin.marking import result_from_json
@@ -85,7 +85,7 @@ class Actions:
             to_erase = _finished(body, until, self._hiding)
             chosen = self._broker.ask_apart(lambda client: choose(client, to_erase), _LONG)
             finished = {"count": len(chosen.ids), "more": False}
-            return {"found": finished, "unfinished": len(chosen.unfinished), "until": until} | _left(chosen.undecided)
+            return {"found": finished, "unfinished": len(chosen.unfinished), "until": until} | _not_erased(chosen)
         if action not in {"replay", "drop", "done"}:
             raise ValueError('cannot count: "action" must be replay, drop, done, erase, cancel-all or run-now')
         dead = _dead(body, until, self._hiding)
@@ -152,7 +152,7 @@ class Actions:
         self._scrubber.look()
         if meant.ids:
             done.check(self._broker.app.url)
-        return {"done": done.jobs, "unfinished": len(done.unfinished)} | _left(chosen.undecided)
+        return {"done": done.jobs, "unfinished": len(done.unfinished)} | _not_erased(chosen)
 
     def _cancel(self, body: dict[str, Any], who: str) -> dict[str, Any]:
         id_ = with_slash(_text(body, "id"))
@@ -237,6 +237,12 @@ def _left(undecided: Sequence[str]) -> dict[str, Any]:
     """Return what an answer says of the jobs that only may match."""
     remedy = "start the dashboard with the app that has their tasks (leveret dashboard MODULE:NAME)"
     return {"undecided": f"Leveret {undecided_text(undecided, remedy)}."} if undecided else {}
+
+
+def _not_erased(chosen: Chosen) -> dict[str, Any]:
+    """As `_left`. Jobs whose arguments are gone may match too."""
+    texts = [*_left(chosen.undecided).values(), *([f"Leveret {chosen.unsearched}"] if chosen.unsearched else [])]
+    return {"undecided": " ".join(texts)} if texts else {}
 
 
 def _matches(found: Matches) -> dict[str, Any]:

@@ -171,6 +171,83 @@ def test_the_cap_drops_the_oldest_jobs_whole_and_says_so(site, caplog):
     assert doctor.retention.status(url) == ("ok", "results and records of finished jobs may have 2,048 MiB")
 
 
+def stored_bytes(site):
+    return run_sql(site.store, "SELECT sum(length(data)) FROM result")[0][0]
+
+
+@pytest.mark.parametrize("setup", SQL)
+def test_at_the_cap_large_arguments_go_before_any_result_and_erase_says_so(site, caplog):
+    url = f"{site.url}?results={site.results}" if site.results else site.url
+    set_cap(site.client, MIB)
+    headers = {"odd": 'é€😀 \\" \\\\303 \n"args":\\'}
+    texts = [f'customer {n}. \0\\"é' + "x" * 100_000 for n in range(30)]
+    with site.app.worker():
+        jobs = []
+        for n, text in enumerate(texts):
+            jobs.append(site.export.options(headers=headers, id=None if n else "chosen").send(text, size=n))
+            jobs[-1].result(PATIENCE)
+        site.waits_for(lambda: stored_bytes(site) <= MIB, "the cap is kept")
+    assert [site.app.job(job.id).state() for job in jobs] == ["succeeded"] * 30
+    assert [site.app.job(job.id).result(PATIENCE) for job in jobs] == ["x" * n for n in range(30)]
+    found = [site.app.find_job(job.id) for job in jobs]
+    assert [job.args[0] for job in found] == ["…"] * 20 + texts[20:]
+    assert [(job.task, job.headers) for job in found] == [("export", headers)] * 30
+    assert 2_000_000 - 2000 < read_cap(site.client).dropped_bytes < 2_000_000 + 2000
+
+    assert site.app.erase(contains="customer 3.", task="echo") == 0
+    assert "could not search" not in caplog.text
+    assert site.app.erase(contains="customer 29.") == 1
+    assert "could not search 20 finished jobs" in caplog.text
+    said = command("jobs", "erase", "--contains", "customer 3.", "--url", url, "--yes").stdout
+    command(*said.partition("that age: leveret ")[2].splitlines()[0].split(), "--url", url, "--yes")
+    assert {site.app.job(job.id).state() for job in jobs[:20]} == {"unknown"}
+    caplog.clear()
+    site.app.erase(contains="customer 3.")
+    assert "could not search" not in caplog.text
+
+
+@pytest.mark.parametrize("setup", ["sqlite", "postgresql"])
+def test_jobs_go_whole_once_arguments_have_only_half_the_cap(site):
+    set_cap(site.client, MIB)
+    with site.app.worker():
+        jobs = []
+        for _ in range(10):
+            batch = site.export.send_many([("x" * 20_000, 10_000)] * 10)
+            list(batch.results(PATIENCE))
+            jobs += batch
+        site.waits_for(lambda: stored_bytes(site) <= MIB, "the cap is kept")
+    found = [site.app.find_job(job.id) for job in jobs if site.app.job(job.id).state() == "succeeded"]
+    assert 40 <= len(found) <= 60  # 34 with all their arguments
+    assert 20 <= sum(job.args[0] != "…" for job in found) <= 30
+    assert found[-1].args == ("x" * 20_000, 10_000)
+
+
+@pytest.mark.parametrize("setup", ["sqlite", "postgresql"])
+def test_large_arguments_are_found_behind_more_records_than_one_step_reads(site):
+    with site.app.worker():
+        jobs = [site.export.send("x" * 300_000, 1) for _ in range(4)]
+        assert [job.result(PATIENCE) for job in jobs] == ["x"] * 4
+        run_sql(
+            site.store,
+            "WITH RECURSIVE every (k) AS (VALUES (1) UNION ALL SELECT k + 1 FROM every WHERE k < 21000) "
+            "INSERT INTO result (n, reply, id, first_line, last_line, expires, data) "
+            "SELECT 1000000000 + k, 'leveret.records', 'record\tother', 1, 1, 9000000000000, ? FROM every",
+            b"",
+        )
+        set_cap(site.client, MIB)
+        site.waits_for(lambda: site.echo.send("").result(PATIENCE) or stored_bytes(site) <= MIB, "the cap is kept")
+    assert [site.app.job(job.id).state() for job in jobs] == ["succeeded"] * 4
+
+
+@pytest.mark.parametrize("setup", ["postgresql"])
+def test_whole_jobs_may_go_when_arguments_come_too_fast(site):
+    for _ in range(12):
+        site.export.send("x" * 1_000_000, 1)
+    site.app.worker().run_until_idle(PATIENCE)
+    jobs_stay = "SELECT more FROM drop_arguments(?, 1 << 20, 1 << 30)"
+    assert [run_sql(site.store, jobs_stay, total) for total in (12_000_000, 2 << 30)] == [[(True,)], [(False,)]]
+
+
 @pytest.mark.parametrize("setup", ["sqlite", "postgresql"])
 def test_the_cap_leaves_the_newest_of_the_jobs_that_share_an_id(site):
     with site.app.worker():

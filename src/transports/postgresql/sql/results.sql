@@ -105,6 +105,105 @@ BEGIN
   RETURN NEXT;
 END $$;
 
+-- The cap keeps its state in keys, for 7 days.
+CREATE OR REPLACE FUNCTION numbers_in(its_key bytea) RETURNS bigint[] LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN (SELECT string_to_array(encode(value, 'escape'), ' ') FROM once WHERE key = its_key AND expires + 0 > now_ms());
+END $$;
+
+CREATE OR REPLACE FUNCTION keep_numbers(its_key bytea, numbers bigint[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+  INSERT INTO once VALUES (its_key, array_to_string(numbers, ' ')::bytea, now_ms() + 7 * 86400000)
+  ON CONFLICT (key) DO UPDATE SET value = excluded.value, expires = excluded.expires;
+END $$;
+
+-- A line of a record without its arguments, if that is shorter: see contracts/README.md. The parser gets the escaped
+-- bytes, so it refuses no character, and the other members stay as they are in any encoding.
+CREATE OR REPLACE FUNCTION without_arguments(line bytea) RETURNS bytea LANGUAGE plpgsql STABLE AS $$
+DECLARE
+  escaped text := replace(replace(encode(line, 'escape'), $r$\\\\$r$, $r$\134\134$r$), $r$\\"$r$, $r$\134\042$r$);
+  rest text;
+  short bytea;
+BEGIN
+  SELECT CASE WHEN bool_or(key = 'task') THEN string_agg(concat(to_json(key), ':', value, ','), '') FILTER (
+    WHERE key NOT IN ('args', 'kwargs', 'value_types', 'foreign_object', 'capped', 'cut_from')) END
+  INTO rest FROM json_each(replace(escaped, chr(92), $r$\\$r$)::json);
+  short := decode(concat('{', replace(rest, $r$\\$r$, chr(92)), $r$"args":["\342\200\246"],"capped":$r$, 'true,"cut_from":',
+                         length(line), '}'), 'escape');
+  RETURN CASE WHEN length(short) < length(line) THEN short ELSE line END;
+EXCEPTION WHEN data_exception OR program_limit_exceeded THEN
+  RETURN line;
+END $$;
+
+-- While arguments take over half the cap, drops those of the oldest records, until `total` is at the cap. With `more`
+-- it has paused, and no job may be dropped yet. Only rows up to the number `counted` count.
+--
+-- Earlier releases store records too, so no counter could be right. It measures from the newest record backwards
+-- instead, in steps. The key `dropped arguments` has these numbers:
+--
+--   passed  the last record that has lost its arguments, or had too few
+--   edge    the last row that may lose them; while it measures, the next row to read
+--   room    while it measures, what is left of half the cap; otherwise 0
+--   level   it measures again when `total` and all dropped bytes exceed this
+--   until   or at this time
+CREATE OR REPLACE FUNCTION drop_arguments(total bigint, cap bigint, counted bigint, OUT freed bigint, OUT more boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+  bare_record CONSTANT int := 160;  -- about the size of a record without arguments
+  short_line CONSTANT int := 128;
+  step CONSTANT int := 20000;
+  now bigint := now_ms();
+  stored bigint[] := numbers_in('dropped arguments');
+  passed bigint := coalesce(stored[1], 0);
+  edge bigint := coalesce(stored[2], 0);
+  room bigint := coalesce(stored[3], 0);
+  level bigint := coalesce(stored[4], 0);
+  until bigint := coalesce(stored[5], 0);
+  ever bigint := total + coalesce((numbers_in('dropped results'))[1], 0);
+  work bigint := 4 << 20;
+  short bytea;
+  r record;
+BEGIN
+  freed := 0;
+  IF room = 0 AND (now >= until OR passed >= edge AND ever > level) THEN
+    edge := counted;
+    room := cap / 2 + 1;
+  END IF;
+  IF room > 0 THEN
+    FOR r IN SELECT n, CASE WHEN reply = 'leveret.records' THEN octet_length(data) ELSE 0 END AS bytes
+             FROM result WHERE n > passed AND n <= edge ORDER BY n DESC LIMIT step LOOP
+      room := greatest(room - greatest(r.bytes - bare_record, 0), 0);
+      edge := r.n - (room > 0)::int;
+      EXIT WHEN room = 0;
+    END LOOP;
+    IF NOT EXISTS (SELECT FROM result WHERE n > passed AND n <= edge) THEN
+      edge := passed;
+      room := 0;
+    END IF;
+    level := ever + cap / 16;
+    until := now + 600000;
+  END IF;
+  WHILE room = 0 AND passed < edge AND total - freed > cap AND work > 0 LOOP
+    SELECT n, CASE WHEN reply = 'leveret.records' THEN data END AS data INTO r
+    FROM result WHERE n > passed AND n <= edge ORDER BY n LIMIT 1;
+    passed := coalesce(r.n, edge);
+    work := work - 2000 - coalesce(length(r.data), 0);
+    SELECT string_agg(CASE WHEN nth > 1 AND length(line) > short_line THEN without_arguments(line) ELSE line END
+                      || decode('0a', 'hex'), '' ORDER BY nth)
+    INTO short FROM lines_of(r.data) WITH ORDINALITY lines (line, nth);
+    IF length(short) < length(r.data) THEN
+      UPDATE result SET data = short WHERE n = r.n;
+      freed := freed + length(r.data) - length(short);
+    END IF;
+  END LOOP;
+  -- If arguments come faster than this can read them, whole jobs must go, or the disk would fill.
+  more := total - freed > cap
+    AND (room > 0 OR CASE WHEN passed < edge THEN ever - level <= greatest(cap, 1 << 30) ELSE ever > level END);
+  PERFORM keep_numbers('dropped arguments', ARRAY[passed, edge, room, level, until]);
+  PERFORM keep_numbers('dropped results', ARRAY[ever - total + freed, now, coalesce((numbers_in('dropped results'))[3], 0)])
+  WHERE freed > 0;
+END $$;
+
 -- Drops the oldest results until `excess` bytes are free, or until it has passed `step` rows. Only rows up to the number
 -- `counted` count. result_cap.hpp describes the key `dropped results`.
 --
@@ -115,8 +214,7 @@ CREATE OR REPLACE FUNCTION drop_early(excess bigint, counted bigint, step bigint
 LANGUAGE plpgsql AS $$
 DECLARE
   now bigint := now_ms();
-  so_far bigint[] := (SELECT string_to_array(encode(value, 'escape'), ' ') FROM once
-                      WHERE key = 'dropped results' AND expires + 0 > now);
+  so_far bigint[] := numbers_in('dropped results');
   passed bigint := coalesce(so_far[3], 0);
   r record;
   recorded bytea;  -- the message of the last row, if that was a record; its result may come next
@@ -146,9 +244,7 @@ BEGIN
     SELECT freed + coalesce(sum(bytes), 0) INTO freed FROM gone WHERE n <= counted;
   END LOOP;
   more := step <= 0 AND freed < excess;
-  INSERT INTO once
-  VALUES ('dropped results', concat_ws(' ', coalesce(so_far[1], 0) + freed, now, passed)::bytea, now + 7 * 86400000)
-  ON CONFLICT (key) DO UPDATE SET value = excluded.value, expires = excluded.expires;
+  PERFORM keep_numbers('dropped results', ARRAY[coalesce(so_far[1], 0) + freed, now, passed]);
 END $$;
 
 -- Removes up to 5,000 expired rows of each kind, and results above the cap, which is `cap_bytes` unless one was set.
@@ -183,6 +279,10 @@ BEGIN
     RETURNING n, octet_length(data) AS bytes)
   SELECT count(*) = step, greatest(c.result_bytes - coalesce(sum(bytes) FILTER (WHERE n <= c.counted), 0), 0)
   INTO more, c.result_bytes FROM gone;
+  IF NOT more AND c.result_bytes > cap THEN
+    SELECT * INTO freed, more FROM drop_arguments(c.result_bytes, cap, c.counted);
+    c.result_bytes := greatest(c.result_bytes - freed, 0);
+  END IF;
   IF NOT more AND c.result_bytes > cap THEN
     SELECT * INTO freed, more FROM drop_early(c.result_bytes - cap, c.counted, step / 5);
     c.result_bytes := greatest(c.result_bytes - freed, 0);

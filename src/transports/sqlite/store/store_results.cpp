@@ -4,6 +4,7 @@
 
 #include "transports/result_cap.hpp"
 #include "transports/sqlite/file/gate_schema.hpp"
+#include "transports/sqlite/store/argument_dropper.hpp"
 #include "transports/sqlite/store/store.hpp"
 
 namespace leveret::core::sqlite {
@@ -75,22 +76,33 @@ bool store::trim_results(unix_ms now, std::size_t limit) {
   return result_bytes_ > cap && drop_early(cap - cap / kSlackParts, now, limit);
 }
 
-// As drop_early in results.sql, which explains it.
+// As drop_arguments and drop_early in results.sql, which explains them.
 bool store::drop_early(std::int64_t down_to, unix_ms now, std::size_t limit) {
   std::int64_t dropped = 0;
   unix_ms time = 0;
   std::int64_t passed = 0;
   std::istringstream(exchange({kDroppedKey, {}, {}, {}}, now)) >> dropped >> time >> passed;
+  dropped = std::clamp<std::int64_t>(dropped, 0, INT64_MAX / 4);
+  const std::int64_t before = result_bytes_;
+
+  const std::string state = exchange({kDroppedArgumentsKey, {}, {}, {}}, now);
+  argument_dropper arguments(db_, state, std::min<std::int64_t>(before, INT64_MAX / 4) + dropped);
+  arguments.measure(down_to, now);
+  result_bytes_ -= arguments.drop(before - down_to, limit);
+  state_changed_ = true;
+  if (arguments.state() != state)
+    add_claim(kDroppedArgumentsKey, arguments.state(), now + kDroppedKeyStays.count(), now);
+  const bool has_paused = result_bytes_ > down_to && arguments.has_more();
+
   statement next(db_,
                  "SELECT n, iif(reply = ?2, substr(id, length('record ') + 1), id), reply = ?2, first_line FROM result "
                  "WHERE n > ?1 ORDER BY n LIMIT 1");
   statement one(db_, "SELECT n, length(data) FROM result WHERE n = ?1");
   statement all(db_, "SELECT n, length(data) FROM result WHERE id = ?1");
   statement others(db_, "SELECT 1 FROM (SELECT first_line FROM result WHERE id = ?1 LIMIT 10) WHERE first_line <> ?2");
-  const std::int64_t before = result_bytes_;
   std::vector<std::string> gone;
   std::size_t steps = 0;
-  for (oldest_row last;; ++steps) {
+  for (oldest_row last; !has_paused; ++steps) {
     const std::optional<oldest_row> row = read_oldest(next.query(passed, kRecordAddress));
     if (!row) break;
     const bool belongs_to_last = last.is_record && !row->is_record && last.message == row->message;
@@ -103,13 +115,13 @@ bool store::drop_early(std::int64_t down_to, unix_ms now, std::size_t limit) {
     drop_results(all.query(record_id(last.message)));
     gone.push_back(last.message);
   }
-  if (steps == 0) return false;
-  drop_traces(db_, gone, now);
+  if (steps == 0 && result_bytes_ == before) return has_paused;
+  if (!gone.empty()) drop_traces(db_, gone, now);
   has_dropped_early_ = true;
-  dropped = std::clamp<std::int64_t>(dropped, 0, INT64_MAX / 2) + before - result_bytes_;
+  dropped += before - result_bytes_;
   const std::string value = std::to_string(dropped) + ' ' + std::to_string(now) + ' ' + std::to_string(passed);
   add_claim(kDroppedKey, value, now + kDroppedKeyStays.count(), now);
-  return steps >= limit;
+  return has_paused || steps >= limit;
 }
 
 }  // namespace leveret::core::sqlite
