@@ -76,14 +76,16 @@ inline constexpr const char* kGatesFrom = LEVERET_GATES "WHERE name >= ?1 ORDER 
 inline constexpr const char* kExpiredGate =
     LEVERET_GATES "WHERE expires > 0 AND expires <= ?1 ORDER BY expires LIMIT 1";
 inline constexpr const char* kSaveGate =
-    "INSERT INTO gate VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12) ON CONFLICT(gate) DO UPDATE SET "
+    "INSERT INTO gate(gate, name, job, owner, expires, entries, failed, sealed, most, held, resting, waiting) "
+    "VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12) ON CONFLICT(gate) DO UPDATE SET "
     "expires = ?5, entries = ?6, failed = ?7, sealed = ?8, most = ?9, held = ?10, resting = ?11, waiting = ?12";
 inline constexpr const char* kHideGate = "UPDATE gate SET name = ' ' || gate, job = '' WHERE gate = ?1";
 inline constexpr const char* kHideOwned =
     "UPDATE gate SET name = ' ' || gate, job = '', owner = '', expires = ?3 WHERE job = ?1 AND owner = ?2";
 inline constexpr const char* kDropGate = "DELETE FROM gate WHERE gate = ?1";
 
-inline constexpr const char* kAddEntry = "INSERT INTO entry VALUES(?1, ?2, ?3, ?4, ?5, ?6) ON CONFLICT DO NOTHING";
+inline constexpr const char* kAddEntry =
+    "INSERT INTO entry(n, gate, key, failed, time, value) VALUES(?1, ?2, ?3, ?4, ?5, ?6) ON CONFLICT DO NOTHING";
 inline constexpr const char* kReplaceEntry =
     "UPDATE entry SET failed = ?3, time = ?4, value = ?5 WHERE gate = ?1 AND key = ?2";
 inline constexpr const char* kEntry = "SELECT key, failed, time, value FROM entry WHERE gate = ?1 AND key = ?2";
@@ -95,7 +97,8 @@ inline constexpr const char* kDropNumber = "DELETE FROM entry WHERE gate = ?1 AN
 inline constexpr const char* kDropEntry = "DELETE FROM entry WHERE n = ?1";
 
 inline constexpr const char* kAddPermit =
-    "INSERT INTO permit VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7) ON CONFLICT DO NOTHING";
+    "INSERT INTO permit(n, gate, rests_until, since, ticket, job, queue) "
+    "VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7) ON CONFLICT DO NOTHING";
 inline constexpr const char* kHeldPermit =
     "SELECT n, rests_until, job, queue FROM permit WHERE gate = ?1 AND ticket = ?2 AND ticket <> ''";
 inline constexpr const char* kRestingPermits =
@@ -113,7 +116,9 @@ inline constexpr const char* kCountHolders =
     "SELECT sum(since <= ?2), sum(since > ?2) FROM permit WHERE gate = ?1 AND ticket <> ''";
 inline constexpr const char* kDropPermit = "DELETE FROM permit WHERE n = ?1";
 
-inline constexpr const char* kAddParked = "INSERT INTO parked VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)";
+inline constexpr const char* kAddParked =
+    "INSERT INTO parked(msg, queue, due, job, since, gate, entries, from_key, to_key, ticket) "
+    "VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)";
 inline constexpr const char* kParkedAfter = LEVERET_PARKED "WHERE p.msg > ?1 ORDER BY p.msg";
 inline constexpr const char* kParkedIn = LEVERET_PARKED "WHERE p.queue = ?1 AND p.msg > ?2 ORDER BY p.msg";
 inline constexpr const char* kParkedJob = LEVERET_PARKED "WHERE p.job = ?1 ORDER BY p.msg";
@@ -141,11 +146,12 @@ inline constexpr const char* kSetParkedDue = "UPDATE parked SET due = ?2 WHERE m
 inline constexpr const char* kSetBodyDue = "UPDATE body SET due = ?2 WHERE msg = ?1";
 inline constexpr const char* kDropParked = "DELETE FROM parked WHERE msg = ?1";
 inline constexpr const char* kCountParked =
-    "INSERT INTO parked_count VALUES(?1, ?2) ON CONFLICT(queue) DO UPDATE SET count = count + ?2";
+    "INSERT INTO parked_count(queue, count) VALUES(?1, ?2) ON CONFLICT(queue) DO UPDATE SET count = count + ?2";
 inline constexpr const char* kParkedCounts = "SELECT queue, count FROM parked_count WHERE queue BETWEEN ?1 AND ?2";
 
 inline constexpr const char* kAddStaged =
-    "INSERT INTO staged VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12) ON CONFLICT DO NOTHING";
+    "INSERT INTO staged(n, of_group, number, expires, queue, id, reply, priority, due, jobs, headers, data) "
+    "VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12) ON CONFLICT DO NOTHING";
 inline constexpr const char* kStagedOf =
     "SELECT n, length(data), headers FROM staged WHERE of_group = ?1 ORDER BY number";
 inline constexpr const char* kStagedMessage =

@@ -8,82 +8,11 @@
 #include "message/gates.hpp"
 #include "transports/sqlite/file/bell.hpp"
 #include "transports/sqlite/file/gate_schema.hpp"
+#include "transports/sqlite/file/migrations.hpp"
 
 namespace leveret::core::sqlite {
 
 namespace {
-
-constexpr const char* kSchema = R"(
-CREATE TABLE state(
-  one INTEGER PRIMARY KEY CHECK(one = 1), seq INTEGER NOT NULL, result_bytes INTEGER NOT NULL) STRICT;
-INSERT INTO state(one, seq, result_bytes) VALUES(1, 0, 0);
-CREATE TABLE queue(
-  queue INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE, ready INTEGER NOT NULL DEFAULT 0,
-  ready_jobs INTEGER NOT NULL DEFAULT 0, delayed INTEGER NOT NULL DEFAULT 0, running INTEGER NOT NULL DEFAULT 0,
-  dead INTEGER NOT NULL DEFAULT 0) STRICT;
-CREATE TABLE ready(
-  queue INTEGER NOT NULL, seq INTEGER NOT NULL, msg INTEGER NOT NULL, jobs INTEGER NOT NULL, bytes INTEGER NOT NULL,
-  returns INTEGER NOT NULL, PRIMARY KEY(queue, seq)) STRICT, WITHOUT ROWID;
-CREATE TABLE delayed(
-  due INTEGER NOT NULL, msg INTEGER NOT NULL, queue INTEGER NOT NULL, jobs INTEGER NOT NULL, bytes INTEGER NOT NULL,
-  PRIMARY KEY(due, msg)) STRICT, WITHOUT ROWID;
-CREATE TABLE leased(
-  owner INTEGER NOT NULL, msg INTEGER NOT NULL, lease INTEGER NOT NULL, queue INTEGER NOT NULL, seq INTEGER NOT NULL,
-  jobs INTEGER NOT NULL, bytes INTEGER NOT NULL, returns INTEGER NOT NULL, PRIMARY KEY(owner, msg))
-  STRICT, WITHOUT ROWID;
-CREATE TABLE body(
-  msg INTEGER PRIMARY KEY, queue INTEGER NOT NULL, id TEXT NOT NULL, reply TEXT NOT NULL, priority INTEGER NOT NULL,
-  due INTEGER NOT NULL, jobs INTEGER NOT NULL, headers BLOB NOT NULL, data BLOB NOT NULL, UNIQUE(id, queue)) STRICT;
-CREATE TABLE result(
-  n INTEGER PRIMARY KEY, reply TEXT NOT NULL, id TEXT NOT NULL, first_line INTEGER NOT NULL,
-  last_line INTEGER NOT NULL, expires INTEGER NOT NULL, data BLOB NOT NULL) STRICT;
-CREATE INDEX result_by_reply ON result(reply);
-CREATE INDEX result_by_id ON result(id);
-CREATE TABLE dead(n INTEGER PRIMARY KEY, queue INTEGER NOT NULL, id TEXT NOT NULL, record TEXT NOT NULL) STRICT;
-CREATE INDEX dead_by_queue ON dead(queue);
-CREATE TABLE owner(
-  owner INTEGER PRIMARY KEY, pid INTEGER NOT NULL, boot TEXT NOT NULL, bell INTEGER NOT NULL, slot INTEGER NOT NULL,
-  nonce INTEGER NOT NULL, lease_ms INTEGER NOT NULL, name TEXT NOT NULL) STRICT;
-CREATE TABLE consumer(
-  owner INTEGER NOT NULL, queue INTEGER NOT NULL, count INTEGER NOT NULL, PRIMARY KEY(owner, queue))
-  STRICT, WITHOUT ROWID;
-)";
-
-/// Added by schema 2. A file with schema 1 gets it when it is opened.
-constexpr const char* kSchema2 = R"(
-CREATE TABLE cancelled(n INTEGER PRIMARY KEY, id TEXT NOT NULL UNIQUE, expires INTEGER NOT NULL) STRICT;
-CREATE TABLE report(
-  kind TEXT NOT NULL, id TEXT NOT NULL, time INTEGER NOT NULL, expires INTEGER NOT NULL, body TEXT NOT NULL,
-  PRIMARY KEY(kind, id)) STRICT, WITHOUT ROWID;
-)";
-
-/// Added by schema 3.
-constexpr const char* kSchema3 = "ALTER TABLE cancelled ADD COLUMN terminate INTEGER NOT NULL DEFAULT 0";
-
-/// Added by schema 4.
-constexpr const char* kSchema4 = R"(
-CREATE TABLE once(
-  n INTEGER PRIMARY KEY, key TEXT NOT NULL UNIQUE, value TEXT NOT NULL, expires INTEGER NOT NULL) STRICT;
-CREATE INDEX once_by_expires ON once(expires);
-)";
-
-/// Added by schema 5.
-constexpr const char* kSchema5 = R"(
-CREATE TABLE fact(
-  revision INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE, value BLOB NOT NULL, removed INTEGER NOT NULL) STRICT;
-CREATE INDEX fact_removed ON fact(removed) WHERE removed = 1;
-CREATE TABLE leader(
-  role TEXT PRIMARY KEY, bell INTEGER NOT NULL, slot INTEGER NOT NULL, nonce INTEGER NOT NULL) STRICT, WITHOUT ROWID;
-)";
-
-/// Not part of any version: programs that do not know these indexes keep them up to date, and queries work without
-/// them. The first has only one column, because `recover` would take the rows of an index (id, queue) for ids of
-/// messages.
-constexpr const char* kLaterIndexes =
-    "CREATE INDEX IF NOT EXISTS dead_by_id ON dead(id);"
-    "CREATE INDEX IF NOT EXISTS result_by_expires ON result(expires);"
-    "CREATE INDEX IF NOT EXISTS delayed_batches ON delayed(queue, jobs) WHERE jobs > 1";
-constexpr int kIndexPatienceMs = 100;
 
 struct named_sql {
   const char* name;
@@ -209,37 +138,6 @@ void check_schema(connection& db, const std::string& path) {
   if (version < 1) cannot_open(path, "its schema version is " + std::to_string(version) + "; name another file");
 }
 
-void set_version(connection& db) { db.execute(("PRAGMA user_version = " + std::to_string(kSchemaVersion)).c_str()); }
-
-/// Upgrades a file from an older version of Leveret.
-void upgrade(connection& db) {
-  if (db.integer("PRAGMA user_version") >= kSchemaVersion) return;
-  db.execute("BEGIN IMMEDIATE");
-  // Another process may have been faster.
-  const std::int64_t version = db.integer("PRAGMA user_version");
-  if (version < kSchemaVersion) {
-    if (version < 2) db.execute(kSchema2);
-    if (version < 3) db.execute(kSchema3);
-    if (version < 4) db.execute(kSchema4);
-    db.execute(kSchema5);
-    set_version(db);
-  }
-  db.execute("COMMIT");
-}
-
-void add_indexes(connection& db) {
-  const char* const present =
-      "SELECT count(*) FROM sqlite_schema WHERE name IN ('dead_by_id', 'result_by_expires', 'delayed_batches')";
-  if (db.integer(present) == 3) return;
-  db.execute("PRAGMA wal_autocheckpoint = 0");  // see store::try_checkpoint
-  db.busy_timeout(kIndexPatienceMs);
-  try {
-    db.execute(kLaterIndexes);
-  } catch (const database_error&) {
-    return;  // the file is locked, damaged or on a full disk; the next program that opens it tries again
-  }
-}
-
 bool empty(connection& db) {
   return db.integer("PRAGMA application_id") == 0 && db.integer("PRAGMA user_version") == 0 &&
          db.integer("SELECT count(*) FROM sqlite_schema") == 0;
@@ -249,15 +147,9 @@ void make_schema(connection& db, const std::string& path) {
   db.execute("BEGIN IMMEDIATE");
   // Another process may have been faster.
   if (empty(db)) {
-    db.execute(kSchema);
-    db.execute(kSchema2);
-    db.execute(kSchema3);
-    db.execute(kSchema4);
-    db.execute(kSchema5);
-    db.execute(kLaterIndexes);
+    create_tables(db);
     statement(db, sql::kAddClaim).run(std::int64_t{0}, std::string(kOwnerKey), std::string(kNewStore), kNeverDue);
     db.execute(("PRAGMA application_id = " + std::to_string(kApplicationId)).c_str());
-    set_version(db);
   } else {
     check_schema(db, path);
   }
@@ -296,11 +188,11 @@ connection open_once(const location& at, int patience_ms) {
   } else {
     check_schema(db, at.path);
     if (db.text("PRAGMA journal_mode") != "wal") db.execute("PRAGMA journal_mode = WAL");
-    upgrade(db);
+    run_needed_migrations(db);
   }
   locks.keep_in_use();
   db.execute("PRAGMA synchronous = FULL");
-  add_indexes(db);
+  try_additive_migrations(db);
   db.busy_timeout(0);
   return db;
 }

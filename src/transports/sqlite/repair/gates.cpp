@@ -60,7 +60,10 @@ void for_rows(page_file& pages, salvage& from, table t, const std::function<void
 }
 
 void copy_gates(page_file& pages, salvage& from, connection& to) {
-  statement gate(to, "INSERT OR IGNORE INTO gate VALUES(?1, ?2, ?3, ?4, ?5, 0, 0, ?6, ?7, 0, 0, 0)");
+  statement gate(to,
+                 "INSERT OR IGNORE INTO gate(gate, name, job, owner, expires, entries, failed, sealed, most, held, "
+                 "resting, waiting) "
+                 "VALUES(?1, ?2, ?3, ?4, ?5, 0, 0, ?6, ?7, 0, 0, 0)");
   for_rows(pages, from, table::gate, [&](const row& r, bool) {
     gate.run(r[0].number, r[1].bytes, r[2].bytes, r[3].bytes, r[4].number, r[7].number, r[8].number);
   });
@@ -97,8 +100,13 @@ void copy_permits(page_file& pages, salvage& from, connection& to) {
 // A gate that was lost has one permit, until a worker tells the right number with the end of the first job.
 void park_again(connection& to, std::int64_t& last_key) {
   statement waiting(to, waiting_bodies("b.msg, b.queue, b.headers, b.data, b.id").c_str());
-  statement parked(to, "INSERT OR IGNORE INTO parked VALUES(?1, ?2, ?3, ?4, ?5, ?6, 0, x'', x'', ?7)");
-  statement gate(to, "INSERT OR IGNORE INTO gate VALUES(?1, ?2, '', '', 0, 0, 0, 0, 1, 0, 0, 0)");
+  statement parked(to,
+                   "INSERT OR IGNORE INTO parked(msg, queue, due, job, since, gate, entries, from_key, to_key, ticket) "
+                   "VALUES(?1, ?2, ?3, ?4, ?5, ?6, 0, x'', x'', ?7)");
+  statement gate(to,
+                 "INSERT OR IGNORE INTO gate(gate, name, job, owner, expires, entries, failed, sealed, most, held, "
+                 "resting, waiting) "
+                 "VALUES(?1, ?2, '', '', 0, 0, 0, 0, 1, 0, 0, 0)");
   statement old_permit(to,
                        "DELETE FROM permit WHERE gate = (SELECT gate FROM gate WHERE name = ?1) AND ticket = ?2 AND "
                        "ticket <> ''");
@@ -151,7 +159,7 @@ void restore_gates(page_file& pages, salvage& from, connection& to, std::int64_t
   to.execute(
       "DELETE FROM entry WHERE gate NOT IN (SELECT gate FROM gate);"
       "DELETE FROM permit WHERE gate NOT IN (SELECT gate FROM gate);"
-      "INSERT INTO parked_count SELECT queue, count(*) FROM parked GROUP BY queue");
+      "INSERT INTO parked_count(queue, count) SELECT queue, count(*) FROM parked GROUP BY queue");
   std::string text = "UPDATE gate SET ";
   statement(to, text.append(kGateCounts).append(" = ").append(kCountedRows).c_str()).run(kStoredNever);
 }

@@ -20,7 +20,7 @@ constexpr std::size_t kLogHeader = 32;
 constexpr std::size_t kFrameHeader = 24;
 constexpr std::size_t kCached = 64;
 constexpr std::uint64_t kLargestPayload = 1ull << 31;
-constexpr std::size_t kMaxColumns = 16;
+constexpr std::size_t kMaxColumns = 2000;  // as in SQLite
 
 std::uint32_t u16(const char* p) {
   return static_cast<std::uint32_t>(static_cast<unsigned char>(p[0]) << 8 | static_cast<unsigned char>(p[1]));
@@ -100,8 +100,10 @@ std::optional<row> decode(std::string_view payload) {
       c.what = column::kind::integer;
       c.number = static_cast<std::int64_t>(bits);
       values.remove_prefix(size);
+    } else if (type == 7 && values.size() >= sizeof(double)) {
+      values.remove_prefix(sizeof(double));  // read as NULL: only a later release's column can have a real number
     } else if (type != 0) {
-      return std::nullopt;  // a real number, or a type that no version of SQLite writes
+      return std::nullopt;  // a type that no version of SQLite writes
     }
     out.push_back(std::move(c));
   }

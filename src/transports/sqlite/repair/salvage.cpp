@@ -148,11 +148,27 @@ char letter(column::kind k) {
   return '0';
 }
 
-bool fits(const shape& s, const row& r) {
+/// The number of columns in a CREATE TABLE.
+std::size_t count_columns(std::string_view sql) {
+  std::size_t count = 1;
+  int depth = 0;
+  for (; !sql.empty(); sql.remove_prefix(1)) {
+    if (sql.front() == '(') ++depth;
+    if (sql.front() == ')') --depth;
+    if (sql.front() != ',' || depth != 1) continue;
+    const std::string_view next = sql.substr(std::min(sql.find_first_not_of(", \n"), sql.size()));
+    if (next.rfind("PRIMARY KEY", 0) != 0 && next.rfind("UNIQUE", 0) != 0) ++count;
+  }
+  return count;
+}
+
+/// `declared`: the table's columns in this file, to which a later release may have added.
+bool fits(const shape& s, const row& r, std::size_t declared) {
   const std::string_view columns = s.columns;
   // Rows that were written before `terminate` was added do not have this column.
-  if (r.size() != columns.size() && !(s.of == table::cancelled && r.size() + 1 == columns.size())) return false;
-  for (std::size_t i = 0; i < r.size(); ++i) {
+  const std::size_t least = columns.size() - (s.of == table::cancelled ? 1 : 0);
+  if (r.size() < least || r.size() > std::max(columns.size(), declared)) return false;
+  for (std::size_t i = 0; i < std::min(r.size(), columns.size()); ++i) {
     if (letter(r[i].what) != columns[i]) return false;
   }
   return true;
@@ -198,6 +214,7 @@ void salvage::walk_schema() {
       const auto r = pages_.read({n, cell});
       if (r && r->size() >= 5 && (*r)[4].what == column::kind::integer) {
         roots[(*r)[2].bytes] = static_cast<page_number>((*r)[4].number);
+        columns_[(*r)[2].bytes] = count_columns(r->back().bytes);
       } else {
         all_read = false;
       }
@@ -289,7 +306,7 @@ void salvage::take_cells(table t, const std::string& name, page_number n, bool r
     const auto r = reached ? pages_.read({n, cell}, mark) : pages_.read({n, cell});
     if (reached && t == table::other) continue;
     if (reached) {
-      if (r && fits(*shape_of(t), *r)) {
+      if (r && fits(*shape_of(t), *r, columns_[name])) {
         take(t, *r, {n, cell}, true);
       } else {
         if (t != table::body_ids && t != table::queue_names && t != table::body) ++lost_rows_;
@@ -300,7 +317,8 @@ void salvage::take_cells(table t, const std::string& name, page_number n, bool r
     if (!r) continue;
     for (const shape& s : kShapes) {
       // Other indexes have rows like those of the queue names.
-      if (s.of != table::queue_names && s.rowid == of_table && fits(s, *r)) take(s.of, *r, {n, cell}, false);
+      if (s.of == table::queue_names || s.rowid != of_table) continue;
+      if (fits(s, *r, columns_[s.name])) take(s.of, *r, {n, cell}, false);
     }
   }
 }

@@ -86,6 +86,7 @@ class salvage {
 
   page_file& pages_;
   std::vector<use> seen_;
+  std::map<std::string, std::size_t> columns_;  // of each table, as far as the schema can be read
   std::map<std::int64_t, std::string> queues_;
   std::map<std::int64_t, placed> places_;
   std::map<table, std::map<std::int64_t, kept_row>> rows_;

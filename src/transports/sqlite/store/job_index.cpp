@@ -72,7 +72,7 @@ void job_index::step(std::size_t bytes) {
 }
 
 std::size_t job_index::add_rows(std::int64_t last) {
-  statement add(db_, "INSERT OR IGNORE INTO job_index VALUES(?1, ?2)");
+  statement add(db_, "INSERT OR IGNORE INTO job_index(id, msg) VALUES(?1, ?2)");
   statement newer(db_, "SELECT msg, id, data FROM body WHERE msg > ?1 ORDER BY msg");
   std::size_t added = 0;
   std::size_t bytes = 0;
@@ -87,7 +87,7 @@ std::size_t job_index::add_rows(std::int64_t last) {
     });
   }
   db_.execute("DELETE FROM job_index WHERE id = x''");
-  statement(db_, "INSERT INTO job_index VALUES(x'', ?1)").run(last);
+  statement(db_, "INSERT INTO job_index(id, msg) VALUES(x'', ?1)").run(last);
   return added;
 }
 
