@@ -31,6 +31,11 @@ postgresql::text_rows sql_rows(postgresql::admin_connection& db, const std::stri
   return db.run(sql, arguments, sql_timeout(seconds));
 }
 
+void run_outside_transaction(postgresql::admin_connection& db, const std::string& sql, double seconds) {
+  const gil_released released;
+  db.run_outside_transaction(sql, sql_timeout(seconds));
+}
+
 bool has_pooler(postgresql::admin_connection& db, double seconds) {
   const gil_released released;
   return db.has_pooler(sql_timeout(seconds));
@@ -59,6 +64,7 @@ void init_postgresql(nb::module_& m) {
   nb::class_<postgresql::admin_connection>(m, "AdminConnection", "See schema.hpp. For one thread.")
       .def(nb::init<const std::string&>(), nb::arg("url"))
       .def("run", &sql_rows, nb::arg("sql"), nb::arg("arguments"), nb::arg("timeout"))
+      .def("run_outside_transaction", &run_outside_transaction, nb::arg("sql"), nb::arg("timeout"))
       .def("has_pooler", &has_pooler, nb::arg("timeout"))
       .def("close", &postgresql::admin_connection::close);
   m.def(

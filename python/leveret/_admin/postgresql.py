@@ -19,6 +19,8 @@ _OLDEST = 14
 _TIMEOUT = 5.0
 _SETUP_TIMEOUT = 3600.0
 """Seconds. The script may wait for that of another program, and mending may rewrite large tables."""
+_BUILD_TIMEOUT = 86_400.0
+"""Seconds. The build of an index waits for a running dump."""
 
 _REMEDIES = {
     "permission denied for table": "run leveret setup as the owner of Leveret's tables, which leveret doctor names",
@@ -27,7 +29,7 @@ _REMEDIES = {
     "must be owner": "run leveret setup as the schema's owner",
     'role "': "correct its name, or create it: CREATE ROLE name LOGIN PASSWORD '…'",
     "does not exist": "a table of Leveret is missing: restore it, or choose another schema with ?schema= in the URL",
-    "lock timeout": "an open transaction uses Leveret's tables or views: end it, or try again",
+    "lock timeout": "an open transaction or a dump uses Leveret's tables or views: end it, or try again",
 }
 """By a part of the server's error."""
 
@@ -76,16 +78,24 @@ class Database:
             raise Unsupported(f"cannot use {self.shown}: the server is {name}; upgrade it to {_OLDEST} or newer")
         return name
 
-    def script(self, queues: Iterable[str], roles: Mapping[str, Iterable[str]]) -> str:
+    def script(self, queues: Iterable[str], roles: Mapping[str, Iterable[str]], *, mends: bool = True) -> str:
         """Return the statement that creates, upgrades or mends the schema, creates queues, and gives roles rights."""
-        calls = ["mend(true)", *(f"declare_forever({literal(queue)})" for queue in queues)]
+        calls = ["mend(true)" if mends else "v1_hello()"]  # without any call, it would be the script of a program
+        calls += [f"declare_forever({literal(queue)})" for queue in queues]
         calls += [f"allow({literal(role)}, {literal(part)})" for part, names in roles.items() for role in names]
         return _core.postgresql_setup_script(self.url, "".join(f"PERFORM {call};\n" for call in calls))
 
     def set_up(self, queues: Iterable[str], roles: Mapping[str, Iterable[str]]) -> None:
-        """Run `script`. After an error of the server, nothing has changed."""
-        script = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 0; "
-        script += self.script(queues, roles)
+        """Run `script`: first without mending, which reads large tables and must not hold the locks of a migration."""
+        self._run_script(self.script([], roles, mends=False))
+        self._run_script(self.script(queues, {}))
+
+    def run_outside_transaction(self, statement: str) -> None:
+        """Run a long statement such as CREATE INDEX CONCURRENTLY, and close the connection."""
+        self._connection.run_outside_transaction(statement, _BUILD_TIMEOUT)
+
+    def _run_script(self, script: str) -> None:
+        script = f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 0; {script}"
         try:
             self._connection.run(script, [], _SETUP_TIMEOUT)
         except Error as error:

@@ -1,4 +1,4 @@
-"""What `leveret doctor` checks of Leveret's schema in PostgreSQL. All but `damage_status` needs no rights."""
+"""What `leveret doctor` checks of Leveret's schema in PostgreSQL. Only damage and indexes need rights."""
 
 import re
 import shlex
@@ -6,6 +6,7 @@ from functools import cached_property
 from typing import Any
 
 from leveret._admin.postgresql import PARTS, Database, literal
+from leveret._admin.postgresql_indexes import missing_indexes
 from leveret._base.errors import Error
 
 _SCHEMA = """
@@ -96,6 +97,18 @@ class Schema:
         return "failed", (
             f"a copy or a move has damaged {db.schema}: {'; '.join(found)}; run leveret setup as the role "
             f"{self._found['owner']}"
+        )
+
+    def index_status(self) -> tuple[str, str]:
+        """Tell which indexes large tables lack, and how to build them."""
+        if not any(each["name"] == "missing_indexes" and each["may_call"] for each in self._functions):
+            return "ok", "not checked before leveret setup of this release"
+        if not (missing := missing_indexes(self._db)):
+            return "ok", "all are there"
+        return "warning", (
+            f"{self._db.schema} lacks {', '.join(each.name for each in missing)}, so some queries are slow: run "
+            f"leveret setup as the role {self._found['owner']}, or each of these commands outside a transaction: "
+            + " ".join(f"{command};" for each in missing for command in each.commands)
         )
 
     def rights_status(self) -> tuple[str, str]:

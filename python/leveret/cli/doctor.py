@@ -197,6 +197,7 @@ def examine_postgresql(checks: Checks, db: Database, prefix: str = "") -> bool:
         and schema.exists
         and checks.run(f"{prefix}rights", schema.rights_status)
         and checks.run(f"{prefix}copies", schema.damage_status)
+        and checks.run(f"{prefix}indexes", schema.index_status)
     )
     for name, look in _postgresql_server.CHECKS.items():
         checks.run(prefix + name, partial(look, db))

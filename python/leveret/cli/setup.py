@@ -8,6 +8,7 @@ from leveret import _core
 from leveret._admin.brokers import kind_of
 from leveret._admin.names import suspects_queue
 from leveret._admin.postgresql import Database, database_of
+from leveret._admin.postgresql_indexes import build_indexes
 from leveret._admin.queues import check_name, declare
 from leveret.cli import _common, _policies, _store_owner
 from leveret.cli.doctor import rabbitmq_version
@@ -110,6 +111,7 @@ def _set_up_postgresql(db: Database, names: list[str], roles: dict[str, list[str
     for warning in db.publication_warnings():
         click.echo(_common.plain(f"warning: {warning}"), err=True)
     db.set_up(names, roles)
+    build_indexes(db, lambda line: click.echo(_common.plain(line), err=True))
     db.close()
     if not as_json:
         print(f"{server}, {db.shown}")

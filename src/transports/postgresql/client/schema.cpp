@@ -1,6 +1,7 @@
 #include "transports/postgresql/client/schema.hpp"
 
 #include <functional>
+#include <iterator>
 #include <leveret/error.hpp>
 #include <sstream>
 #include <string_view>
@@ -10,10 +11,26 @@
 namespace leveret::core::postgresql {
 namespace {
 
+struct migration {
+  const char* name;
+  const char* sql;
+};
+
 // Each file is one string literal.
-constexpr const char* kTablesSql =
-#include "transports/postgresql/sql/tables.sql"
+constexpr const char* kMigratingSql =
+#include "transports/postgresql/sql/migrating.sql"
     ;
+/// In the order of their numbers, from 1. migrating.sql has the rules for a new one.
+constexpr migration kMigrations[] = {
+    {
+        "tables",
+#include "transports/postgresql/sql/migrations/001_tables.sql"
+    },
+    {
+        "later columns",
+#include "transports/postgresql/sql/migrations/002_later_columns.sql"
+    },
+};
 constexpr const char* kSqlFiles[] = {
 #include "transports/postgresql/sql/waking.sql"
     ,
@@ -48,6 +65,8 @@ constexpr const char* kSqlFiles[] = {
 #include "transports/postgresql/sql/finding.sql"
     ,
 #include "transports/postgresql/sql/public.sql"
+    ,
+#include "transports/postgresql/sql/indexes.sql"
     ,
 #include "transports/postgresql/sql/mending.sql"
 };
@@ -109,33 +128,72 @@ std::string own_names(const std::string& sql) {
   return list;
 }
 
+/// Runs the migrations that the schema's list lacks.
+std::string migrations_sql() {
+  std::string sql = std::string(kMigratingSql) + "\n";
+  int count = 0;
+  for (const migration& each : kMigrations) {
+    const std::string number = std::to_string(++count);
+    sql.append("IF NOT EXISTS (SELECT FROM leveret_migration WHERE number = ").append(number).append(") THEN");
+    sql.append(each.sql).append("\nINSERT INTO leveret_migration (number, name) VALUES (").append(number);
+    sql.append(", '").append(each.name).append("');\nEND IF;\n");
+  }
+  return sql;
+}
+
+/// Replaces functions and views by those in `files`, unless they are the same or newer.
+std::string definitions_sql(const std::string& files) {
+  const std::string definitions = files + own_functions(files + kRightsSql) + kRightsSql + "\n";
+  const std::string checksums =
+      "'migrated " + std::to_string(std::hash<std::string>{}(definitions)) + " ' || " + kChecksumSql;
+  std::string sql = "IF (SELECT max(number) FROM leveret_migration) > " + std::to_string(std::size(kMigrations));
+  sql += " THEN\n  IF to_regprocedure('v1_hello()') IS NULL THEN\n";
+  sql += "    RAISE 'a newer release of Leveret has set up the schema %; upgrade this program', current_schema();\n";
+  sql += "  END IF;\n-- Any DDL would break a blue/green deployment, so definitions that match are not replaced.\n";
+  sql += "ELSIF (obj_description('schema_version'::regclass, 'pg_class') = " + checksums + ") IS NOT TRUE THEN\n";
+  sql += definitions + "EXECUTE 'COMMENT ON TABLE schema_version IS ' || quote_literal(" + checksums + ");\n";
+  return sql + "PERFORM mend_indexes(true);\nEND IF;\n";
+}
+
+/// Runs `changes` until they get all their locks, or the variable `give_up` has passed.
+std::string with_short_lock_waits(const std::string& changes) {
+  return R"sql(-- Sends wait behind a change that waits for an open transaction. So it soon undoes all, and tries again.
+SET LOCAL lock_timeout = '200ms';
+LOOP
+BEGIN)sql" +
+         changes + R"sql(EXIT;
+EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
+  IF clock_timestamp() > give_up THEN
+    RAISE;
+  END IF;
+  PERFORM pg_sleep(0.5);
+END;
+END LOOP;
+)sql";
+}
+
 }  // namespace
 
 std::string setup_script(const std::string& schema, const std::string& then) {
   std::string files;
   for (const char* const file : kSqlFiles) files.append(file).append("\n");
   const std::string quoted = '"' + schema + '"';
+  const std::string migrations = migrations_sql();
   std::string script = "DO $leveret$\nDECLARE\n";
-  script += "  own_names name[] := '{" + own_names(kTablesSql + files + kRightsSql) + "}';\n";
+  script += "  own_names name[] := '{" + own_names(migrations + files + kRightsSql) + "}';\n";
   // Only `leveret setup` has more to do. A URL that was copied from Prisma must not fill the application's schema.
   script += then.empty() ? "  may_share boolean := false;\n" : "  may_share boolean := true;\n";
+  script += "  give_up timestamptz;\n";
   script += "  callers_path text := current_setting('search_path');\n";
   script += "  callers_timeout text := current_setting('lock_timeout');\nBEGIN\n";
   script += "-- Programs that start at the same time take turns.\n";
   script += "PERFORM pg_advisory_xact_lock(hashtext('leveret'), hashtext('" + schema + "'));\n";
-  script += "-- Sends would wait behind a change that waits for an open transaction.\n";
-  script += "SET LOCAL lock_timeout = '2s';\n";
+  script += std::string("give_up := clock_timestamp() + ") + (then.empty() ? "'2s'" : "'20s'") + ";\n";
   script += "-- With IF NOT EXISTS, the role would need the right to create schemas even if this one exists.\n";
   script += "IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = '" + schema + "') THEN\n";
   script += "  CREATE SCHEMA " + quoted + ";\nEND IF;\n";
   script += "SET LOCAL search_path = " + quoted + ", pg_temp;\n";
-  const std::string definitions = files + own_functions(files + kRightsSql) + kRightsSql + "\n";
-  const std::string checksums = "'" + std::to_string(std::hash<std::string>{}(definitions)) + " ' || " + kChecksumSql;
-  script += kTablesSql;
-  script += "\n-- Any DDL would break a blue/green deployment, so definitions that match are not replaced.\n";
-  script += "IF (obj_description('schema_version'::regclass, 'pg_class') = " + checksums + ") IS NOT TRUE THEN\n";
-  script += definitions;
-  script += "EXECUTE 'COMMENT ON TABLE schema_version IS ' || quote_literal(" + checksums + ");\nEND IF;\n" + then;
+  script += with_short_lock_waits(migrations + definitions_sql(files) + then);
   script +=
       "PERFORM set_config('search_path', callers_path, true), set_config('lock_timeout', callers_timeout, true);\n";
   return script + "END $leveret$;\n";
@@ -156,13 +214,27 @@ bool admin_connection::has_pooler(std::chrono::milliseconds timeout) {
 
 text_rows admin_connection::run(const std::string& sql, const std::vector<std::string>& arguments,
                                 std::chrono::milliseconds timeout) {
+  return run_as(to_.role, sql, arguments, timeout);
+}
+
+void admin_connection::run_outside_transaction(const std::string& sql, std::chrono::milliseconds timeout) {
+  if (!has_pooler(timeout)) {  // a setting of the session would reach its other clients
+    const std::string role = to_.role.empty() ? "" : "; SET ROLE " + to_.role;
+    run_as({}, "SET statement_timeout = 0; SET lock_timeout = 0" + role, {}, timeout);
+  }
+  run_as({}, sql, {}, timeout);
+  close();
+}
+
+text_rows admin_connection::run_as(const std::string& role, const std::string& sql,
+                                   const std::vector<std::string>& arguments, std::chrono::milliseconds timeout) {
   try {
     if (!db_) db_ = std::make_unique<connection>(to_, patience{timeout, timeout});
     connection& db = *db_;
     db.allow_silence(timeout);
-    if (!to_.role.empty()) db.script("BEGIN; SET LOCAL ROLE " + to_.role);
+    if (!role.empty()) db.script("BEGIN; SET LOCAL ROLE " + role);
     const rows found = arguments.empty() ? db.script(sql) : db.query_text(sql, arguments);
-    if (!to_.role.empty()) db.script("COMMIT");
+    if (!role.empty()) db.script("COMMIT");
     text_rows out;
     for (const row& each : found) {
       auto& values = out.emplace_back();

@@ -11,7 +11,7 @@
 
 namespace leveret::core::postgresql {
 
-/// The SQL that creates the schema, or replaces its functions and views by those of this release. It needs no
+/// The SQL that creates or migrates the schema, and gives it the functions and views of this release. It needs no
 /// superuser. It is one statement, so it is atomic with or without a transaction around it. `then` is PL/pgSQL that
 /// runs at its end. It runs no DDL if the definitions are still as this release has left them.
 [[nodiscard]] std::string setup_script(const std::string& schema, const std::string& then);
@@ -31,10 +31,15 @@ class admin_connection {
   /// Runs SQL, and returns the rows of its last statement as text. With arguments it is one statement.
   [[nodiscard]] text_rows run(const std::string& sql, const std::vector<std::string>& arguments,
                               std::chrono::milliseconds timeout);
+  /// Runs one long statement. Behind a pooler, it has the login's role and time limits.
+  void run_outside_transaction(const std::string& sql, std::chrono::milliseconds timeout);
   [[nodiscard]] bool has_pooler(std::chrono::milliseconds timeout);
   void close() { db_.reset(); }
 
  private:
+  text_rows run_as(const std::string& role, const std::string& sql, const std::vector<std::string>& arguments,
+                   std::chrono::milliseconds timeout);
+
   const address to_;
   std::unique_ptr<connection> db_;
 };

@@ -24,25 +24,13 @@ BEGIN
     FROM unnest(ids) id);
 END $$;
 
--- As the functions of mending.sql. Sends wait while the index is built, so a large table gets it only on request.
-CREATE OR REPLACE FUNCTION mend_id_index(mends boolean, at_any_size boolean) RETURNS SETOF text LANGUAGE plpgsql AS $$
-BEGIN
-  IF to_regclass('body_by_job_id') IS NULL AND (at_any_size OR pg_table_size('body') <= 64 << 20) THEN
-    RETURN NEXT 'it lacks the index on the ids of jobs';
-    IF mends THEN
-      CREATE INDEX body_by_job_id ON body USING gin (id_keys(id, data)) WITH (fastupdate = off)
-      WHERE position('"id"'::bytea IN data) > 0;
-    END IF;
-  END IF;
-END $$;
-PERFORM mend_id_index(true, false);
-
 -- The messages that contain one of `texts`: see message_search::seek and kEveryJob. `more`: not all were read.
 CREATE OR REPLACE FUNCTION seek_jobs(texts bytea[], OUT msgs bigint[], OUT more boolean)
 LANGUAGE plpgsql STABLE SET enable_bitmapscan = on AS $$
 DECLARE
   most CONSTANT bigint := 10000;
-  reads_all boolean := texts = ARRAY['"task"'::bytea] OR to_regclass('body_by_job_id') IS NULL;
+  reads_all boolean := texts = ARRAY['"task"'::bytea]
+    OR NOT EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass('body_by_job_id') AND indisvalid);
   keys bytea[] := ARRAY(
     SELECT unnest(id_keys(' ', '"id":'::bytea || t)) FROM unnest(texts) t
     UNION SELECT '' FROM unnest(texts) t WHERE encode(t, 'escape') !~ '^"[^"]*/[0-9]*"');

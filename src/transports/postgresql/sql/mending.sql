@@ -15,7 +15,8 @@ BEGIN
         ('delayed', 'due, msg'), ('leased', 'msg'), ('owner', 'owner'), ('receipt', 'expires, token'), ('result', 'n'),
         ('dead', 'queue, n'), ('once', 'key'), ('gate', 'name'), ('entry', 'gate, key'), ('permit', 'gate, ticket'),
         ('rest', 'gate, until, n'), ('staged', 'of_group, number'), ('counter', 'name'), ('cancelled', 'id'),
-        ('fact', 'name'), ('leader', 'role'), ('report', 'kind, id'), ('cleaning', 'one')) primary_keys
+        ('fact', 'name'), ('leader', 'role'), ('report', 'kind, id'), ('cleaning', 'one'),
+        ('leveret_migration', 'number')) primary_keys
       UNION ALL
       SELECT 'UNIQUE', * FROM (VALUES ('body', 'id, queue'), ('cancelled', 'n'), ('fact', 'revision')) others
     ) keys (kind, name, columns)
@@ -34,29 +35,6 @@ BEGIN
       EXECUTE format('UPDATE %1$I SET n = DEFAULT WHERE n IN (SELECT n FROM %1$I GROUP BY n HAVING count(*) > 1)', k.name);
     END IF;
     EXECUTE format('ALTER TABLE %I ADD %s', k.name, k.definition);
-  END LOOP;
-END $$;
-
--- A restore that was interrupted lacks the other indexes too.
-CREATE OR REPLACE FUNCTION mend_indexes(mends boolean) RETURNS SETOF text LANGUAGE plpgsql AS $$
-DECLARE
-  wanted text;
-BEGIN
-  FOREACH wanted IN ARRAY ARRAY[
-    'ready (xid)', 'ready (msg) WHERE msg <> seq', 'delayed (xid)', 'delayed (queue, due, msg) WHERE NOT parked',
-    'delayed (queue, msg) WHERE parked', 'delayed (job) WHERE job IS NOT NULL', 'delayed (gate) WHERE ticket = ''''',
-    'delayed (gate, msg) WHERE ticket <> ''''', 'leased (queue, seq) WHERE ordered', 'result (reply, xid, n)',
-    'result (id)', 'result (expires)', 'dead (id)', 'once (expires)', 'gate (expires) WHERE expires IS NOT NULL',
-    'gate (job) WHERE job <> ''''', 'gate (owner) WHERE owner <> ''''', 'fact (revision) WHERE value IS NULL',
-    'cancelled (GREATEST(time, needed))', 'delayed (gate, parked, msg) WHERE gate IS NOT NULL AND NOT parked',
-    'report (expires)', 'staged (expires)', 'delayed (gate, entries, msg) WHERE ticket <> '''' AND entries > 0']
-  LOOP
-    CONTINUE WHEN EXISTS (
-      SELECT FROM pg_index WHERE indrelid = split_part(wanted, ' ', 1)::regclass AND NOT indisunique
-        AND strpos(replace(pg_get_indexdef(indexrelid), '"', ''), 'btree ' || substring(wanted FROM '[(].*[)]')) > 0);
-    RETURN NEXT 'it lacks the index on ' || wanted;
-    CONTINUE WHEN NOT mends;
-    EXECUTE 'CREATE INDEX ON ' || wanted;
   END LOOP;
 END $$;
 
@@ -107,9 +85,8 @@ CREATE OR REPLACE FUNCTION mend(mends boolean) RETURNS SETOF text LANGUAGE plpgs
 BEGIN
   RETURN QUERY SELECT mend_sequences(mends);
   RETURN QUERY SELECT mend_keys(mends);
-  RETURN QUERY SELECT mend_indexes(mends);
-  RETURN QUERY SELECT mend_id_index(mends, mends);
   RETURN QUERY SELECT mend_rows(mends);
+  RETURN QUERY SELECT mend_indexes(mends);
 END $$;
 
 CREATE OR REPLACE FUNCTION v1_damage() RETURNS SETOF text LANGUAGE plpgsql AS $$

@@ -6,33 +6,12 @@ R"sql(
 --
 -- Rows commit in another order than that of their numbers. So a table that programs follow has the column `xid`: see
 -- `ended_between`. Times are milliseconds since 1970. Ids and texts of users are bytea, because text refuses NUL and
--- depends on the database's encoding. mending.sql repeats the keys and the indexes.
+-- depends on the database's encoding. mending.sql repeats the keys, and indexes.sql has the other indexes.
 <<new_tables>>
 DECLARE
   busy text;
-  here oid := to_regnamespace(quote_ident(current_schema()));
-  others name[];
-  taken text;
 BEGIN
-  -- Tools for migrations have a table schema_version too.
-  IF to_regclass('schema_version') IS NOT NULL AND to_regclass('last_notify') IS NOT NULL THEN
-    IF (SELECT max(version) FROM schema_version) > 1 THEN
-      RAISE 'a newer release of Leveret has set up the schema %; upgrade this program', current_schema();
-    END IF;
-    EXIT new_tables;
-  END IF;
-  -- `own_names` and `may_share` are variables of the whole script.
-  others := ARRAY(SELECT relname FROM pg_class WHERE relnamespace = here UNION SELECT proname FROM pg_proc WHERE pronamespace = here);
-  SELECT string_agg(name, ', ' ORDER BY name) INTO taken
-  FROM (SELECT unnest(others) UNION SELECT typname FROM pg_type WHERE typnamespace = here) used (name) WHERE name = ANY (own_names);
-  IF taken IS NOT NULL THEN
-    RAISE 'the schema % has objects of another program with names that Leveret needs (%); choose another one with ?schema= in the URL', current_schema(), taken;
-  ELSIF others <> '{}' AND NOT may_share THEN
-    RAISE 'the schema % has objects of another program; choose another one with ?schema= in the URL, or run leveret setup to share it', current_schema();
-  ELSIF others <> '{}' AND has_schema_privilege('public', here, 'CREATE') THEN
-    RAISE 'every role may create functions in the schema %, which Leveret could call with its owner''s rights; choose another one with ?schema= in the URL, or REVOKE CREATE ON SCHEMA % FROM PUBLIC', current_schema(), current_schema();
-  END IF;
-
+  EXIT new_tables WHEN to_regclass('last_notify') IS NOT NULL;
   CREATE TABLE schema_version (version int PRIMARY KEY);
   INSERT INTO schema_version VALUES (1);
 
@@ -55,8 +34,6 @@ BEGIN
     seq bigint, msg bigint NOT NULL, jobs bigint NOT NULL, bytes bigint NOT NULL, returns bigint NOT NULL DEFAULT 0,
     xid xid8 NOT NULL DEFAULT pg_current_xact_id(), queue text COLLATE "C",
     PRIMARY KEY (queue, seq));
-  CREATE INDEX ON ready (xid);
-  CREATE INDEX ON ready (msg) WHERE msg <> seq;
   -- The columns behind `parked` are set only if that is true. `ticket` is empty while the message waits for its
   -- condition, names it while it waits for a permit, and is null when it has one. With a name, `entries` is 1 if the
   -- message is ahead, `from_key` has its cost, and `to_key` its priority. An arrival (turns.sql) has only `gate`.
@@ -66,18 +43,11 @@ BEGIN
     parked boolean NOT NULL DEFAULT false,
     job bytea, since bigint, gate bytea, entries bigint, from_key bytea, to_key bytea, ticket bytea,
     PRIMARY KEY (due, msg));
-  CREATE INDEX ON delayed (xid);
-  CREATE INDEX ON delayed (queue, due, msg) WHERE NOT parked;
-  CREATE INDEX ON delayed (queue, msg) WHERE parked;
-  CREATE INDEX ON delayed (job) WHERE job IS NOT NULL;
-  CREATE INDEX ON delayed (gate) WHERE ticket = '';
-  CREATE INDEX ON delayed (gate, msg) WHERE ticket <> '';
   -- `steps` counts the settlements that were not final. It tells the owner whether one without an answer was stored.
   CREATE TABLE leased (
     msg bigint PRIMARY KEY, owner bigint NOT NULL, seq bigint NOT NULL, jobs bigint NOT NULL, bytes bigint NOT NULL,
     returns bigint NOT NULL, steps bigint NOT NULL DEFAULT 0, ordered boolean NOT NULL,
     queue text COLLATE "C" NOT NULL);
-  CREATE INDEX ON leased (queue, seq) WHERE ordered;
   -- A transport that consumes: see owners.sql.
   CREATE TABLE owner (
     owner bigint PRIMARY KEY, session bigint NOT NULL, server bigint NOT NULL, has_lock boolean NOT NULL,
@@ -90,15 +60,11 @@ BEGIN
     n bigint PRIMARY KEY DEFAULT nextval('numbers'), expires bigint NOT NULL, first_line bigint NOT NULL,
     last_line bigint NOT NULL, xid xid8 NOT NULL DEFAULT pg_current_xact_id(), id bytea NOT NULL, reply bytea NOT NULL,
     data bytea NOT NULL);
-  CREATE INDEX ON result (reply, xid, n);
-  CREATE INDEX ON result (id);
   CREATE TABLE dead (
     n bigint DEFAULT nextval('numbers'), queue text COLLATE "C", id bytea NOT NULL, record bytea NOT NULL,
     PRIMARY KEY (queue, n));
-  CREATE INDEX ON dead (id);
   -- Idempotency keys, and the job that has each.
   CREATE TABLE once (key bytea PRIMARY KEY, value bytea NOT NULL, expires bigint NOT NULL);
-  CREATE INDEX ON once (expires);
   INSERT INTO once VALUES ('owner of the store', 'new', 253402300799000);  -- see store_owner.hpp
 
   -- See gates.sql and parking.sql. `expires` is null while a gate has no lifetime of its own.
@@ -107,9 +73,6 @@ BEGIN
     held bigint NOT NULL DEFAULT 0, resting bigint NOT NULL DEFAULT 0, waiting bigint NOT NULL DEFAULT 0,
     first_waiting bigint, first_rest bigint, sealed boolean NOT NULL DEFAULT false,
     name bytea PRIMARY KEY, job bytea NOT NULL DEFAULT '', owner bytea NOT NULL DEFAULT '');
-  CREATE INDEX ON gate (expires) WHERE expires IS NOT NULL;
-  CREATE INDEX ON gate (job) WHERE job <> '';
-  CREATE INDEX ON gate (owner) WHERE owner <> '';
   CREATE TABLE entry (
     time bigint NOT NULL, failed boolean NOT NULL, gate bytea, key bytea, value bytea NOT NULL, PRIMARY KEY (gate, key));
   -- The permits that are held, and those that rest.
@@ -124,11 +87,9 @@ BEGIN
   CREATE TABLE cancelled (id bytea PRIMARY KEY, n bigint NOT NULL UNIQUE, time bigint NOT NULL, terminate boolean NOT NULL);
   -- A null value means that the fact was removed.
   CREATE TABLE fact (name bytea PRIMARY KEY, revision bigint NOT NULL UNIQUE, value bytea);
-  CREATE INDEX ON fact (revision) WHERE value IS NULL;
   CREATE TABLE leader (role bytea PRIMARY KEY, owner bigint NOT NULL, expires bigint NOT NULL);
   CREATE TABLE report (
     kind bytea, id bytea, time bigint NOT NULL, expires bigint NOT NULL, body bytea NOT NULL, PRIMARY KEY (kind, id));
-  CREATE INDEX ON report (expires);
   -- `result_bytes` is the size of the results up to the number `counted`: see v1_clean.
   CREATE TABLE cleaning (one int PRIMARY KEY, time bigint, result_bytes bigint, counted bigint, seen bigint);
   INSERT INTO cleaning VALUES (1, 0, 0, 0, 0);
@@ -174,7 +135,6 @@ BEGIN
   CREATE TYPE v1_staged AS (
     of_group bytea, number bigint, key bytea, job bytea, key_ms bigint, message v1_message[], restarted v1_result[]);
   CREATE TABLE staged (expires bigint NOT NULL, LIKE v1_staged, PRIMARY KEY (of_group, number));
-  CREATE INDEX ON staged (expires);
 
   FOREACH busy IN ARRAY '{body,ready,delayed,leased,receipt,result,once,report,gate,entry,permit,rest,staged}'::text[] LOOP
     EXECUTE format('ALTER TABLE %I SET (autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 1000, '
@@ -187,31 +147,4 @@ BEGIN
     ALTER TABLE staged ALTER message SET COMPRESSION lz4;
   END IF;
 END new_tables;
-
--- A schema of an earlier release lacks these indexes. IF NOT EXISTS would lock the table each time.
-IF NOT EXISTS (SELECT FROM pg_index WHERE indrelid = 'delayed'::regclass
-               AND strpos(replace(pg_get_indexdef(indexrelid), '"', ''), '(gate, entries, msg)') > 0) THEN
-  CREATE INDEX ON delayed (gate, entries, msg) WHERE ticket <> '' AND entries > 0;
-END IF;
-IF NOT EXISTS (SELECT FROM pg_index WHERE indrelid = 'result'::regclass
-               AND strpos(replace(pg_get_indexdef(indexrelid), '"', ''), '(expires)') > 0) THEN
-  CREATE INDEX ON result (expires);
-END IF;
--- The same for what expiring.sql stores.
-IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'queue'::regclass AND attname = 'idle_since') THEN
-  ALTER TABLE queue ADD COLUMN idle_since bigint, ADD COLUMN stays boolean NOT NULL DEFAULT false;
-  ALTER TABLE cancelled ADD COLUMN needed bigint NOT NULL DEFAULT 0;
-  CREATE INDEX ON cancelled (greatest(time, needed));
-  ALTER TABLE cleaning ADD COLUMN queues_at bigint, ADD COLUMN cancelled_before bigint, ADD COLUMN searched bigint;
-END IF;
--- The same for the number of permits that a row stands for.
-IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'rest'::regclass AND attname = 'cost') THEN
-  ALTER TABLE permit ADD COLUMN cost bigint NOT NULL DEFAULT 1;
-  ALTER TABLE rest ADD COLUMN cost bigint NOT NULL DEFAULT 1;
-END IF;
--- The same for the `permit_order` of a limit, the places of its priorities, and arrivals.
-IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'gate'::regclass AND attname = 'places') THEN
-  ALTER TABLE gate ADD COLUMN permit_order int NOT NULL DEFAULT 0, ADD COLUMN places bigint[] NOT NULL DEFAULT '{0,0,0}';
-  CREATE INDEX ON delayed (gate, parked, msg) WHERE gate IS NOT NULL AND NOT parked;
-END IF;
 -- )sql"
