@@ -169,7 +169,9 @@ class Steps:
     def _timeout(self, name: str, time: float | timedelta | datetime) -> Generator[None]:
         self.replay.admit("timeout", name)
         deadline = Deadline(self.run, name, time, stack_of(task) if (task := _current_task()) else ())
-        if task is None:  # otherwise the first call stores it, in a thread
+        if task is not None:  # its first call stores it, in a thread
+            self.loop.watch()  # so that the tasks of the block are known as branches
+        else:
             with self.recording_outage():
                 deadline.store(self.journal)
         try:
