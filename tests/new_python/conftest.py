@@ -11,7 +11,7 @@ import leveret, msgspec, pydantic
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import date
-from typing import Annotated, Any, Literal, NamedTuple, NewType, NotRequired, ReadOnly, TypedDict
+from typing import Annotated, Any, Literal, NamedTuple, Never, NewType, NotRequired, ReadOnly, TypedDict, Unpack
 from uuid import UUID
 app = leveret.App("memory://", defaults={"max_retries": 0})
 """

@@ -58,6 +58,19 @@ class Lacking(Fixed):
 class Open[T](TypedDict, extra_items=ReadOnly[T]):
     size: int
 class OpenToDays(Open[date]): ...
+class Shut(TypedDict, closed=True):
+    a: Any
+class StillShut(Shut): ...
+class NoMore(TypedDict, extra_items=Never):
+    a: Any
+type Tag = Bold | Link | date
+class Bold(TypedDict):
+    bold: Tag
+class Link(TypedDict):
+    link: Tag
+class Partly(TypedDict):
+    day: date
+    lost: Missing
 """
 # An annotation, plain JSON, the value that it becomes, and JSON that does not fit.
 CASES = [
@@ -87,6 +100,12 @@ CASES = [
     "Lacking, {'day': TEXT}, {'day': DAY}, {}",
     "Open[date], {'a-b': TEXT, 'size': 1}, {'a-b': DAY, 'size': 1}, {'size': 1, 'a': 1}",
     "OpenToDays, {'size': 1, 'a': TEXT}, {'size': 1, 'a': DAY}, {'size': 1, 'a': 1}",
+    "OpenToDays, {'size': 1}, {'size': 1}, {'size': 1, 'a': UUID(int=1)}",
+    "Shut, {'a': 1}, {'a': 1}, {'a': 1, 'b': 2}",
+    "StillShut, {'a': DAY}, {'a': DAY}, {'a': DAY, 'b': 2}",
+    "list[NoMore], [{'a': DAY}], [{'a': DAY}], [{'a': DAY, 'b': DAY}]",
+    "Tag, {'bold': {'link': TEXT}}, {'bold': {'link': DAY}}, {'bold': {'link': 1}}",
+    "Partly, {'day': TEXT, 'lost': 1}, {'day': DAY, 'lost': 1}, {'day': 1, 'lost': 1}",
 ]
 
 
@@ -129,7 +148,7 @@ def test_an_error_has_the_path_through_all_levels(module_of):
     ("source", "warning"),
     [
         ("type Hint = list[Missing]", '"Missing" is not defined'),
-        ("lazy from missing import Kind\ntype Hint = Kind", '"missing" is not defined'),
+        ("lazy from missing import Kind\ntype Hint = Kind", "No module named 'missing'"),
         ("type Hint = 1 / 0", "division by zero"),
         ("type Hint = int | Hint", "recursion"),
         ("type Hint[T] = T | list[Hint[tuple[T, T]]]", "other arguments at each level"),
@@ -138,6 +157,54 @@ def test_an_error_has_the_path_through_all_levels(module_of):
 def test_an_alias_without_a_meaning_counts_as_no_annotation(module_of, source, warning, caplog):
     assert travelled([(module_of(source).Hint, [DAY])]) == [([DAY], [DAY])]
     assert warning in caplog.text
+
+
+def test_a_lazy_import_that_fails_is_named(module_of, caplog):
+    made = module_of("lazy from missing import Kind\n@app.task\ndef echo(value: Kind): return value")
+    with Engine(made.app) as engine:
+        made.echo.send(1)
+        engine.run_until_idle()
+    assert "No module named 'missing'" in caplog.text
+    assert "TYPE_CHECKING" not in caplog.text
+
+
+@pytest.mark.parametrize("first_line", ["", "from __future__ import annotations"])
+@pytest.mark.parametrize(
+    "case",
+    [
+        ("*values: *tuple[date, ...]", [str(DAY)], (DAY,), False),
+        ("*values: *Rest", [1, DAY], (1, DAY), False),
+        ("*values: *tuple[int, date]", [1, DAY], (1, DAY), True),
+        ("values: tuple[int, *tuple[date, ...]]", [(1, DAY, DAY)], (1, DAY, DAY), True),
+        ("**values: Unpack[Fixed]", [], {}, True),
+    ],
+)
+def test_an_unpacked_annotation_accepts_valid_values(module_of, first_line, case, caplog):
+    parameter, sent, wanted, warns = case
+    made = module_of(f"{SHARED}\n@app.task\ndef echo[*Rest]({parameter}): return values", first_line)
+    with Engine(made.app) as engine:
+        job = made.echo.send(*sent)
+        engine.run_until_idle()
+        assert job.result(0) == wanted
+    assert ["is unpacked" in each for each in caplog.messages] == [True] * warns
+
+
+def test_an_error_names_the_extra_item(module_of):
+    made = module_of(SHARED)
+    with pytest.raises(TypeError, match=r"args\[0\]\.more\[0\]: expected date, got int"):
+        echo_of(made.app, made.Open[list[date]], []).send({"size": 1, "more": [1]})
+
+
+def test_a_batch_task_groups_by_an_extra_item(module_of):
+    made = module_of(f"""{SHARED}
+@app.batch_task(size=3, group_by="shop")
+def count(orders: list[Open[UUID]]) -> list[int]:
+    return [len(orders)] * len(orders)
+""")
+    with Engine(made.app) as engine:
+        jobs = [made.count.send({"size": 1, "shop": each * 32}) for each in "aAb"]
+        engine.advance(60)
+        assert [job.result(0) for job in jobs] == [2, 2, 1]
 
 
 def test_a_field_with_a_missing_name_leaves_the_others_converted(module_of):

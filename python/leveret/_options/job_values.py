@@ -13,6 +13,7 @@ import msgspec
 from leveret._types.annotations import field_hints_of, hints_of, signature_of
 from leveret._types.batches import batching_of
 from leveret._types.encoding import to_builtins
+from leveret._types.objects import extra_items
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -46,6 +47,8 @@ def _fields(argument: Any) -> dict[str, Any]:
 
 def _field(argument: Any, name: str, setting: str) -> dict[str, Any]:
     fields = _fields(argument)
+    if (extra := extra_items(argument)) is not None and extra is not typing.Never:
+        fields = {name: extra, **fields}
     if name not in fields and (fields or argument in _WITHOUT_FIELDS):
         has = ", ".join(each for each in fields if not each.startswith("_")) or "none"
         raise ValueError(f"{setting}={name!r} is not a field of the function's argument, which has: {has}")

@@ -33,6 +33,15 @@ def is_read_only(annotation: Any) -> bool:
     return repr(typing.get_origin(annotation)) in {"typing.ReadOnly", "typing_extensions.ReadOnly"}
 
 
+def unpacked(annotation: Any) -> Any:
+    """Return `T` for `*T` and `Unpack[T]`, and None for other annotations."""
+    if repr(typing.get_origin(annotation)) in {"typing.Unpack", "typing_extensions.Unpack"}:
+        return typing.get_args(annotation)[0]
+    if isinstance(annotation, types.GenericAlias) and annotation.__unpacked__:
+        return types.GenericAlias(tuple, typing.get_args(annotation))
+    return None
+
+
 def arguments_of(annotation: Any) -> tuple[Any, ...]:
     """Return what is in an annotation's brackets, without the notes of `Annotated`."""
     arguments = typing.get_args(annotation)

@@ -12,7 +12,7 @@ import typing
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from leveret._types.aliases import expanded
+from leveret._types.aliases import expanded, unpacked
 from leveret._types.batches import batching_of, hints_of_one
 
 if TYPE_CHECKING:
@@ -47,8 +47,27 @@ def is_rearranged(function: Callable[..., Any], count: int, names: Iterable[str]
 
 def hints_of(function: Callable[..., Any]) -> dict[str, Any]:
     """Return the annotations of a function, or of a batch task's job. Those that cannot be evaluated are strings."""
-    hints = {name: _expanded(hint) for name, hint in _written_hints(function).items()}
+    hints = {name: _of_each(_expanded(hint)) for name, hint in _written_hints(function).items()}
     return hints if batching_of(function) is None else hints_of_one(hints)
+
+
+def _of_each(hint: Any) -> Any:
+    """Return `T` for `*args: *tuple[T, ...]`, Any for `*args: *Ts`, and other annotations as they are."""
+    whole = unpacked(hint)
+    if isinstance(whole, typing.TypeVarTuple):
+        return Any
+    return typing.get_args(whole)[0] if typing.get_args(whole)[1:] == (...,) else hint
+
+
+def import_error_of(function: Callable[..., Any], name: str) -> ImportError | None:
+    """Return the error of a lazy import that one annotation of a function needs."""
+    with suppress(Exception):  # annotations can run any code
+        try:
+            hint = _written_hints(function)[name]
+            expanded(eval(hint, inspect.unwrap(function).__globals__) if isinstance(hint, str) else hint)  # noqa: S307
+        except ImportError as error:
+            return error
+    return None
 
 
 def _expanded(hint: Any) -> Any:

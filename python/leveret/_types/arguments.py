@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from leveret._types.annotations import hints_of, signature_of
-from leveret._types.decoding import UNIONS, decode_hook, readable
+from leveret._types.annotations import hints_of, import_error_of, signature_of
+from leveret._types.decoding import UNIONS, UnpackedError, decode_hook, readable
 from leveret._types.signature import IS_BYTES, KINDS, is_hashable
 from leveret._types.type_tags import read, read_packed
 
@@ -42,7 +42,9 @@ def parameters_of(function: Callable[..., Any], task: str, *, typed: bool = True
     hints = hints_of(function) if typed else {}
     found: list[Parameter] = []
     for name, parameter in signature_of(function, typed=typed).parameters.items():
-        mask, decode = _reader(readable_or_any(hints.get(name, Any), f'the argument "{name}"', task))
+        hint = hints.get(name, Any)
+        cause = import_error_of(function, name) if isinstance(hint, str) else None
+        mask, decode = _reader(readable_or_any(hint, f'the argument "{name}"', task, cause))
         found.append((KINDS[parameter.kind], name, mask, decode, parameter.default is inspect.Parameter.empty))
     return found
 
@@ -76,15 +78,19 @@ def _value(parameter: Parameter | None, data: msgspec.Raw, kind: Any) -> Any:
     return msgspec.json.decode(data)
 
 
-def readable_or_any(annotation: Any, what: str, task: str) -> Any:
+def readable_or_any(annotation: Any, what: str, task: str, cause: ImportError | None = None) -> Any:
     """Return the annotation as msgspec reads it. If it cannot, log a warning and return Any."""
     try:
         return readable(annotation)
     except Exception as error:  # noqa: BLE001 - resolving annotations runs any code
-        why = f"{error}; use a type that can be written as JSON"
-        if isinstance(annotation, str):
-            why = f'"{annotation}" is not defined at run time; import it outside "if TYPE_CHECKING:"'
-        _log.warning('cannot convert %s of "%s" to its annotation, so it stays plain JSON: %s', what, task, why)
+        why = str(error) if isinstance(error, UnpackedError) else f"{error}; use a type that can be written as JSON"
+        if cause is not None:
+            why = f"its lazy import fails: {cause}; correct the import, or install the module"
+        elif isinstance(annotation, str):
+            why = (
+                f'"{annotation}" is not defined at run time; correct the name, or import it outside "if TYPE_CHECKING:"'
+            )
+        _log.warning('cannot convert %s of "%s" to its annotation, so it is not checked: %s', what, task, why)
         return Any
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import decimal
 import enum
 import functools
@@ -40,6 +39,10 @@ _ITERABLES: dict[Any, Any] = {abc.Iterable: list, abc.Iterator: iter}
 _Hook = typing.Callable[[Any, Any], Any]
 
 
+class UnpackedError(TypeError):
+    """An annotation that stands for the types of several values."""
+
+
 class _Custom(type):
     """The class of types that `decode_hook` reads with `read`, which gets a value and the hook for its parts."""
 
@@ -68,8 +71,8 @@ def readable(annotation: Any, known: dict[Any, Any] | None = None) -> Any:  # no
     try:
         msgspec.json.Decoder(annotation)
     except (TypeError, NameError, ImportError):
-        if isinstance(annotation, type) and dataclasses.is_dataclass(annotation):
-            return known[annotation] if annotation in known else _fields_apart(annotation, known)
+        if is_structure(aliases.unsubscripted(annotation)):
+            return _bridged(annotation, known)
         if isinstance(annotation, type) and issubclass(annotation, enum.Enum):
             return _custom(annotation.__name__, functools.partial(_read_member, annotation), annotation)
         if origin is typing.Annotated:
@@ -87,6 +90,8 @@ def readable(annotation: Any, known: dict[Any, Any] | None = None) -> Any:  # no
 
 def _bridged(annotation: Any, known: dict[Any, Any]) -> Any:
     """Return the equivalent of an annotation that msgspec must not get."""
+    if aliases.unpacked(annotation):
+        raise UnpackedError(f"{annotation} is unpacked; give each value a parameter or a field of its own")
     if _key(annotation) in known:
         return known[_key(annotation)]
     if aliases.unfolded(annotation) is not annotation:
@@ -215,24 +220,34 @@ def _fields_apart(annotation: Any, known: dict[Any, Any]) -> _Custom:
         **_layout(kind),
     )
     parameters = [str(each.parameter) for each in own.values()]
-    extra = extra_items(kind)
-    others = None if extra is None else types.GenericAlias(dict, (str, part(extra)))
+    extra = extra_items(annotation)
+    other = None if extra is None or extra is typing.Never else readable(extra, known)
 
     def read(given: Any, hook: _Hook) -> Any:
         found = msgspec.structs.astuple(_converted(given, structure, hook))
         values = {name: value for name, value in zip(parameters, found, strict=True) if value is not msgspec.UNSET}
-        if others is not None:
-            values |= _converted({key: each for key, each in given.items() if key not in values}, others, hook)
+        if other is not None:
+            values |= {key: _item(key, each, other, hook) for key, each in given.items() if key not in values}
         return {key: values[key] for key in given if key in values} if issubclass(kind, dict) else kind(**values)
 
     custom.read = read
     return custom
 
 
+def _item(key: str, value: Any, annotation: Any, hook: _Hook) -> Any:
+    """Read an extra item. msgspec's error for a whole dict would not name the key."""
+    try:
+        return _converted(value, annotation, hook)
+    except msgspec.ValidationError as error:
+        raise msgspec.ValidationError(f"{error} - at `$.{key}`") from None
+
+
 def _layout(kind: Any) -> dict[str, Any]:
     """Return the options of a msgspec structure that has the same JSON as a class."""
     if config := getattr(kind, "__struct_config__", None):
         return {name: getattr(config, name) for name in ("array_like", "forbid_unknown_fields", "tag", "tag_field")}
+    if extra_items(kind) is typing.Never:
+        return {"forbid_unknown_fields": True}
     return {"array_like": True, "forbid_unknown_fields": True} if issubclass(kind, tuple) else {}
 
 

@@ -202,12 +202,13 @@ class _Walk:
         """Whether the type may contain an attribute that must be spelled."""
         self.annotated = True
         """False inside an object that has no annotation. The annotations of its fields convert and refuse nothing."""
-        self.unusual = 0
+        self.unusual: int = 0
         """Counts the parts whose JSON alone may be invalid although they are valid: arrays, subclasses and such."""
-        self._invalid = 0
+        self._invalid: int = 0
         """Counts the parts of objects without annotation that do not fit the annotations of their class."""
         self._inside: set[int] = set()
         self._refused: dict[tuple[Any, ...], _RefusedError] = {}
+        self._unions: dict[tuple[Any, ...], tuple[Any, bool, bool, object]] = {}
 
     def note_invalid(self, error: _InvalidError) -> None:
         """Raise the error, unless the value has no annotation."""
@@ -232,12 +233,29 @@ class _Walk:
             return self.type_of(_stand_in(value), form, shape)
         members = shape.admitting(kind)
         if shape.is_union:
-            return self._of_union(value, form, shape, members)
+            return (self._of_union_once if members[1:] else self._of_union)(value, form, shape, members)
         if members:
             return self._own(value, form, members[0])
         return self._converted(
             value, form, next(each for each in shape.members if len(shape.members) == 1 or each.kind is not type(None))
         )
+
+    def _of_union_once(self, value: Any, form: Any, shape: Shape, members: list[Shape]) -> Any:
+        """Each member of an enclosing union asks again. Without this memory, each level would double the time."""
+        key, unusual, invalid = (id(value), id(form), shape, self.annotated), self.unusual, self._invalid
+        if key not in self._unions:
+            try:
+                found = self._of_union(value, form, shape, members)
+            except _RefusedError as error:
+                found = error
+            alive = value, form  # so that no other object gets their ids
+            self._unions[key] = found, self.unusual > unusual, self._invalid > invalid, alive
+        found, is_unusual, is_invalid, _ = self._unions[key]
+        self.unusual += is_unusual
+        self._invalid += is_invalid
+        if isinstance(found, _RefusedError):
+            raise copy.copy(found)
+        return found
 
     def _of_union(self, value: Any, form: Any, shape: Shape, members: list[Shape]) -> Any:
         fitting: list[tuple[Shape, Any]] = []

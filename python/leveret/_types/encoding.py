@@ -84,7 +84,12 @@ def _ways_of(kind: Any) -> tuple[Any, Any]:
     if kind is list or tuple in kind.__mro__:
         return None, iter
     if is_object(kind) and not is_model(kind) and (names := [each.name for each in fields(kind)]):
-        return None, operator.attrgetter(*(names if names[1:] else names * 2))  # one name would not give a tuple
+        get = operator.attrgetter(*names)
+
+        def only_part(value: Any) -> tuple[Any]:
+            return (get(value),)
+
+        return None, get if names[1:] else only_part
     return stand_in_of(kind), None
 
 

@@ -1,7 +1,8 @@
 """Finds annotations that msgspec must not get, also in the fields of classes.
 
 It overflows its stack on an alias that contains itself, and gives a generic alias its arguments in the order of their
-use. It refuses quotes in an alias and `ReadOnly`, and drops the extra items of a `TypedDict`.
+use. It refuses quotes in an alias and `ReadOnly`, drops the extra items of a `TypedDict` even if it is closed, and
+ignores the star of `*tuple[A, B]`.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ def has_gap(annotation: Any) -> bool:
     while left:
         part = left.pop()
         kind = aliases.unsubscripted(part)
-        if aliases.is_read_only(part) or (aliases.is_alias(part) and not _is_simple(part)):
+        if aliases.is_read_only(part) or aliases.unpacked(part) or (aliases.is_alias(part) and not _is_simple(part)):
             return True
         left += [aliases.value_of(part)] if aliases.is_alias(part) else aliases.arguments_of(part)
         if (base := base_of(part)) is not None and kind not in seen:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import msgspec
 
-from leveret._types.aliases import evaluated, expanded, unsubscripted
+from leveret._types.aliases import evaluated, expanded, filled_in, unsubscripted, variables_of
 from leveret._types.annotations import field_hints_of, written_field_hints
 
 if TYPE_CHECKING:
@@ -60,21 +60,23 @@ def is_typed_dict(kind: Any) -> bool:
     return hasattr(kind, "__required_keys__") and hasattr(kind, "__total__")
 
 
-def extra_items(kind: Any) -> Any:
-    """Return the type of the keys that a `TypedDict` allows in addition to its fields, or None."""
-    if not is_typed_dict(kind) or getattr(kind, "__closed__", False):
+def extra_items(annotation: Any) -> Any:
+    """Return the type of a `TypedDict`'s items other than its fields: Never if it is closed, None if it names none."""
+    kind = unsubscripted(annotation)
+    if not is_typed_dict(kind) or not hasattr(kind, "__extra_items__"):
         return None
-    own = getattr(kind, "__extra_items__", typing.Never)
+    own = kind.__extra_items__
     if own is None and getattr(kind, "__closed__", None) is False:  # the default before typing_extensions 4.13
         return None
     if "NoExtraItems" in repr(own):  # typing and typing_extensions each have one
-        inherited = (extra_items(unsubscripted(base)) for base in getattr(kind, "__orig_bases__", ()))
-        return next((each for each in inherited if each is not None), None)
+        inherited = (each for each in map(extra_items, getattr(kind, "__orig_bases__", ())) if each is not None)
+        if (own := typing.Never if kind.__closed__ else next(inherited, None)) is None:
+            return None
     try:
-        own = expanded(evaluated(own, kind))
+        own = filled_in(expanded(evaluated(own, kind)), variables_of(annotation))
     except Exception:  # noqa: BLE001 - annotations can run any code
         return Any
-    return None if own is typing.Never else own
+    return typing.Never if own is typing.NoReturn else own
 
 
 def is_required(kind: Any, field: Field) -> bool:

@@ -110,9 +110,18 @@ class Shape:
         return isinstance(self.kind, type) and is_object(self.kind)
 
     @cached_property
+    def _shared(self) -> Shape:
+        """The shape that has the parts for all uses of a class, so that each level of a tree needs no new ones."""
+        with suppress(TypeError):  # it is not hashable
+            return shape_of_class(self.annotation)
+        return self
+
+    @cached_property
     def at(self) -> dict[str, Shape]:
         """The parts that have an annotation of their own, by their name in JSON or their position."""
         if self.has_fields or is_typed_dict(self.kind):
+            if self._shared is not self:
+                return self._shared.at
             return {each.key: self._of_field(each.annotation) for each in fields(self.kind)}
         if self.kind is tuple and Ellipsis not in self._arguments:
             return {str(place): shape_of(each) for place, each in enumerate(self._arguments)}
@@ -123,6 +132,11 @@ class Shape:
         """The keys that a `TypedDict` must have."""
         return [each.key for each in fields(self.kind) if is_required(self.kind, each)]
 
+    @cached_property
+    def extra(self) -> Any:
+        """What `extra_items` returns."""
+        return extra_items(self.annotation)
+
     def _of_field(self, annotation: Any) -> Shape:
         given = dict(zip(getattr(self.kind, "__parameters__", ()), self._arguments, strict=False))
         return shape_of(filled_in(annotation, given))
@@ -132,8 +146,10 @@ class Shape:
         """The other parts."""
         if self.is_open or is_model(self.kind):
             return OPEN
-        if (extra := extra_items(self.kind)) is not None:
-            return self._of_field(extra)
+        if self.extra is typing.Never:
+            return NOTHING
+        if self.extra is not None:
+            return shape_of(self.extra) if self._shared is self else self._shared.each
         if self.container is None or self.at:
             return NOTHING
         place = 1 if self.container is dict else 0  # the type of the keys comes first

@@ -222,7 +222,7 @@ def _container(form: Any, said: dict[str, Any], member: Shape) -> Any:
     fits = issubclass(type(form), dict if is_dict else list)
     if fits and member.at:
         fits = all(each in form for each in member.required) if is_dict else len(form) == len(member.at)
-    if not fits:
+    if not fits or (member.extra is typing.Never and form.keys() - member.at.keys()):
         return member.read(form)
     own: Any = said.get("is")
     kind = _ARRAYS.get(own) if type(own) is str and not is_dict else None

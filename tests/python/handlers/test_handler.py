@@ -155,12 +155,10 @@ def test_an_annotation_that_can_not_be_read_is_warned_of_once(
     texts = [each.getMessage() for each in caplog.records if "annotation" in each.getMessage()]
     assert len(texts) == 2
     assert texts[0] == (
-        'cannot convert the argument "order" of "ship" to its annotation, so it stays plain JSON: "Unknown" is '
-        'not defined at run time; import it outside "if TYPE_CHECKING:"'
+        'cannot convert the argument "order" of "ship" to its annotation, so it is not checked: "Unknown" is '
+        'not defined at run time; correct the name, or import it outside "if TYPE_CHECKING:"'
     )
-    assert (
-        """the argument "by" of "ship" to its annotation, so it stays plain JSON: Type 'typing.Self' is""" in texts[1]
-    )
+    assert """the argument "by" of "ship" to its annotation, so it is not checked: Type 'typing.Self' is""" in texts[1]
 
 
 def test_values_beyond_the_annotations_come_as_they_are(app: leveret.App) -> None:
