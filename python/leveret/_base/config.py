@@ -8,6 +8,7 @@ one. C++ programs read only flags and environment variables.
 from __future__ import annotations
 
 import os
+import sys
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from leveret._base.durations import seconds_of
@@ -20,6 +21,8 @@ PROCESS_NUMBER = "LEVERET_PROCESS_NUMBER"
 """The variable that a worker sets in each of its processes. It is not a setting."""
 DEFAULT = "default"
 """The source of values that were not set."""
+_DIRECTORY = "_LEVERET_DIRECTORY"
+"""The variable in which a worker's process tells its directory to the pools that handlers start."""
 _SQLITE = "sqlite:///"
 _FILES = {"cacertfile", "certfile", "keyfile", "passfile", "sslrootcert", "sslcert", "sslkey", "sslcrl", "sslcrldir"}
 """The parameters of URLs whose values are paths."""
@@ -247,6 +250,19 @@ class Surroundings(NamedTuple):
         return f"{''.join(escaped)}/{plain}"
 
 
+def _inherited_directory() -> str:
+    """Return the worker's directory in a process of a handler's pool, which imports the worker's apps again."""
+    # `multiprocessing.parent_process()` is still None during those imports.
+    marks = ("--multiprocessing-fork", "from multiprocessing.forkserver import main", ".popen_loky_posix")
+    if any(mark in each for each in sys.orig_argv for mark in marks):
+        return os.environ.get(_DIRECTORY, "")
+    os.environ.pop(_DIRECTORY, None)  # another program has its own directory, and so have its pools
+    return ""
+
+
+_INHERITED = _inherited_directory()
+
+
 class WorkerProcess:
     """What a process of `leveret worker` keeps."""
 
@@ -259,9 +275,14 @@ class WorkerProcess:
 def present() -> Surroundings:
     """Return those that this process keeps, or else those that it has now."""
     try:
-        return WorkerProcess.kept or Surroundings(os.getcwd(), os.environ)  # noqa: PTH109 - pathlib is slow to import
+        return WorkerProcess.kept or Surroundings(_INHERITED or os.getcwd(), os.environ)  # noqa: PTH109 - pathlib is slow to import
     except OSError:
         return Surroundings("", os.environ)
+
+
+def keep_directory() -> None:
+    """Keep the directory of a worker's process. Call it before the apps are loaded, which may start a fork server."""
+    WorkerProcess.directory = os.environ[_DIRECTORY] = present().directory
 
 
 def keep_for_process() -> None:

@@ -13,7 +13,7 @@ import os
 import signal
 from typing import TYPE_CHECKING, Self
 
-from leveret._base.config import KEYS, WorkerProcess, present
+from leveret._base.config import KEYS, keep_directory
 from leveret._programs.loading import load_app
 from leveret._tasks.publishing import SendingConnection, connection_of
 
@@ -37,7 +37,7 @@ def load_apps(targets: Sequence[str], *, one_url: bool) -> list[App]:
     """Import a worker's apps. With `one_url` they send to the worker's LEVERET_URL, whatever they set."""
     url = os.environ.get(_URL, "")
     SendingConnection.in_worker = True
-    WorkerProcess.directory = present().directory
+    keep_directory()
     apps = [load_app(target) for target in targets]
     if one_url:
         os.environ[_URL] = url

@@ -23,6 +23,14 @@ def note(text: str) -> None:
     with open(f"{HERE}/notes", "a") as file:
         print(text, file=file)
 
+def part() -> None:
+    note.send("pool")
+
+def in_pool(method: str) -> None:
+    import multiprocessing
+    with multiprocessing.get_context(method).Pool(1) as pool:
+        pool.apply(part)
+
 @app.task(max_retries=0)
 def disturb(code: str) -> None:
     exec(code, globals())
@@ -103,6 +111,18 @@ def test_a_program_that_a_job_starts_elsewhere_gets_the_workers_url():
     program = "import leveret; leveret.App().send_task('note', ['program'], queue='default')"
     code = f"os.mkdir('empty'); subprocess.run([sys.executable, '-c', {program!r}], cwd='empty', check=True)"
     check(code, more=["program"], SITE_URL=RELATIVE)
+
+
+@pytest.mark.parametrize("method", ["spawn", "forkserver"])
+def test_a_pool_that_a_job_starts_elsewhere_uses_the_workers_file(method):
+    check(f"{AWAY}; in_pool({method!r})", more=["pool"], SITE_URL=RELATIVE)
+
+
+def test_the_pool_of_another_program_uses_that_programs_directory():
+    program = "import sys; sys.path.append('..'); import tasks; tasks.in_pool('spawn')"
+    code = f"os.mkdir('own'); subprocess.run([sys.executable, '-c', {program!r}], cwd='own', check=True)"
+    check(code, SITE_URL=RELATIVE)
+    assert Path("own/jobs.db").exists()
 
 
 def test_jobs_are_signed_with_the_workers_keys():
