@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol, TypedDict, TypeVar, Un
 from weakref import WeakKeyDictionary
 
 from leveret._base.durations import milliseconds
+from leveret._base.lazy_imports import note_task_module
 from leveret._options.idempotency import Once
 from leveret._options.keys import declared_key
 from leveret._options.options import CommonSettings, DefaultSettings, SendOptions, check_names, checked
@@ -132,6 +133,7 @@ def declare(kind: Any, name: str | None, given: Mapping[str, Any], function: Any
     configure(spec, registry)
     if given.get("schedule") is not None:
         spec.schedule = _due(given["schedule"], function, spec.name, typed=spec.typed)
+    note_task_module(function.__module__)
     return made
 
 

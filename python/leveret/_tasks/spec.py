@@ -7,6 +7,7 @@ from operator import attrgetter, is_
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol
 
 from leveret._base.errors import Unsupported
+from leveret._base.lazy_imports import find_through_callers
 from leveret._options.headers import NO_HEADERS, checked_headers
 from leveret._options.options import check_id, stored_id
 from leveret._options.settings import NO_POLICY, OneSend
@@ -116,12 +117,15 @@ class Spec:
             )
         self._owner = app
 
+    def _including_app(self) -> Any:
+        load_all(self.function.__module__)
+        return self.app
+
     def _connection(self) -> SendingConnection:
         """Return the app's connection. Raises Unsupported if there is no app."""
         app = self.app
         if app is None:
-            load_all(self.function.__module__)
-            app = self.app
+            app = find_through_callers(self._including_app)
         if app is None:
             module = self.function.__module__
             remedy = f'write App(include=["{module}"])'

@@ -1,4 +1,4 @@
-"""The names by which jobs refer to classes. Looking for a class runs no code, and imports nothing."""
+"""The names by which jobs refer to classes. No module is imported because such a name has it."""
 
 import enum
 import functools
@@ -6,6 +6,7 @@ import pathlib
 import sys
 from typing import Any
 
+from leveret._base.lazy_imports import find_through_tasks
 from leveret._types.objects import MOST_CLASSES, is_object, origin_of
 
 
@@ -19,7 +20,7 @@ def name_of(kind: Any) -> str:
 def is_findable(kind: Any) -> bool:
     """Return whether a program that has loaded the module of a class finds the class by its name."""
     name = name_of(kind)
-    return not name.startswith("__main__:") and origin_of(find_class(name)) is origin_of(kind)
+    return not name.startswith("__main__:") and origin_of(_loaded_class(name)) is origin_of(kind)
 
 
 @functools.lru_cache(MOST_CLASSES)
@@ -32,7 +33,15 @@ def find_class(name: str) -> Any:
     """Return the enum, dataclass or model with this name from a loaded module, or None.
 
     For a generic model such as `Page[int]` that this program has not used, return `Page`.
+    What the modules of tasks import lazily counts as loaded.
     """
+    found = _loaded_class(name)
+    if found is not None or "<locals>" in name.partition("[")[0]:
+        return found
+    return find_through_tasks(lambda: _loaded_class(name))
+
+
+def _loaded_class(name: str) -> Any:
     module, _, path = name.partition("[")[0].partition(":")
     each = _inside(sys.modules.get(module), path)
     if each is None and module == _main_name():

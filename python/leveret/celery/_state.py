@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import threading
 import uuid as uuids
@@ -13,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from leveret._base.job_ids import is_made, split_id
+from leveret._base.lazy_imports import find_through_callers
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -86,7 +88,15 @@ def successor_id(job: str) -> str:
 
 def current_app() -> Any:
     """Return the app of this thread, or else the one that was made last."""
-    return getattr(this_thread, "app", None) or process.default_app or process.make_app()
+    return (
+        _chosen_app()
+        or find_through_callers(_chosen_app, os.environ.get("DJANGO_SETTINGS_MODULE", ""))
+        or process.make_app()
+    )
+
+
+def _chosen_app() -> Any:
+    return getattr(this_thread, "app", None) or process.default_app
 
 
 class setting(Generic[T]):  # noqa: N801 - used like a function
