@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol, TypedDict, TypeVar, Un
 from weakref import WeakKeyDictionary
 
 from leveret._base.durations import milliseconds
-from leveret._base.lazy_imports import note_task_module
 from leveret._options.idempotency import Once
 from leveret._options.keys import declared_key
 from leveret._options.options import CommonSettings, DefaultSettings, SendOptions, check_names, checked
@@ -100,6 +99,8 @@ def declare(kind: Any, name: str | None, given: Mapping[str, Any], function: Any
         TypeError: If it is not a plain function, or if a setting does not exist.
         ValueError: If the name or a setting is invalid.
     """
+    from leveret._base.lazy_imports import note_task_module
+
     if isinstance(function, (Task, NativeTask)):
         raise TypeError(f'cannot make a task of "{function.name}": it is a task already; decorate the plain function')
     code = getattr(function, "__code__", None)

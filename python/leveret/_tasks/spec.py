@@ -7,7 +7,6 @@ from operator import attrgetter, is_
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol
 
 from leveret._base.errors import Unsupported
-from leveret._base.lazy_imports import find_through_callers
 from leveret._options.headers import NO_HEADERS, checked_headers
 from leveret._options.options import check_id, stored_id
 from leveret._options.settings import NO_POLICY, OneSend
@@ -125,6 +124,8 @@ class Spec:
         """Return the app's connection. Raises Unsupported if there is no app."""
         app = self.app
         if app is None:
+            from leveret._base.lazy_imports import find_through_callers
+
             app = find_through_callers(self._including_app)
         if app is None:
             module = self.function.__module__
