@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Self
 import msgspec
 
 from leveret import _core
+from leveret._base.blocking import is_green
 from leveret._base.django_care import cared_for
 from leveret._base.durations import milliseconds
 from leveret._base.errors import Reject, RetryAfter, Unsupported
@@ -192,6 +193,10 @@ class Handler:
             from leveret._handlers.catching import catching
 
             function = catching(function, is_async=self.spawn is not None)
+        if self.spawn is None and "gevent.hub" in sys.modules and is_green():
+            from leveret._handlers.green_locks import waiting_for_threads
+
+            function = waiting_for_threads(function)
         # Only a test engine is told of failures. There the care would end the transaction of the test.
         function = cared_for(function) if self._told is None else function
         return for_call(function, is_async=self.spawn is not None) if is_batch else function

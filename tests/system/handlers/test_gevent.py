@@ -142,6 +142,36 @@ def test_the_greenlets_of_a_job_send_side_by_side_and_store_steps(environment: d
     assert printed(IN_A_JOB, environment) == "[0, 0, 1, 1, 2, 3]\n"
 
 
+DURING_AN_IMPORT = """
+from gevent import monkey; monkey.patch_all()
+import gevent, leveret
+new_lock, start_thread = monkey.get_original("_thread", ["allocate_lock", "start_new_thread"])
+began, may_end = new_lock(), new_lock()
+began.acquire(), may_end.acquire()
+app = leveret.App()
+
+@app.task(max_retries=0)
+def fan_out() -> str:
+    start_thread(__import__, ("slow",))
+    began.acquire()
+    waiting = gevent.spawn(__import__, "slow")
+    timer = gevent.get_hub().loop.timer(0.2, ref=False)  # fires only if the loop goes on
+    timer.start(may_end.release)
+    name = waiting.get().__name__
+    gevent.wait()
+    return name
+
+job = fan_out.send()
+app.worker().run_until_idle()
+print(job.result())
+"""
+
+
+def test_the_greenlets_of_a_job_wait_for_another_threads_import(environment: dict[str, str], tmp_path: Path) -> None:
+    (tmp_path / "slow.py").write_text("from __main__ import began, may_end\nbegan.release()\nmay_end.acquire()")
+    assert printed(DURING_AN_IMPORT, environment) == "slow\n"
+
+
 SITE = """
 import gevent, leveret
 app = leveret.App(publish_deadline=600)
