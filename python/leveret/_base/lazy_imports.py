@@ -11,29 +11,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["find_through_callers", "find_through_tasks", "instances_in", "note_task_module", "resolve_lazy_imports"]
+__all__ = ["find_through_callers", "instances_in", "resolve_in_module", "resolve_lazy_imports"]
 
 T = TypeVar("T")
 
 _HAS_LAZY_IMPORTS = hasattr(types, "LazyImportType")
-_task_modules: dict[str, None] = {}
-"""The modules with tasks whose lazy imports have not been resolved, in order."""
-
-
-def note_task_module(module: str) -> None:
-    """Record a module for `find_through_tasks`."""
-    if _HAS_LAZY_IMPORTS:
-        _task_modules[module] = None
-
-
-def find_through_tasks(find: Callable[[], T | None]) -> T | None:
-    """Return what `find` returns. While that is None, resolve the lazy imports of one more module with tasks."""
-    for module in _task_modules.copy():
-        if (found := find()) is not None:
-            return found
-        resolve_lazy_imports(_globals_of(module))
-        _task_modules.pop(module, None)  # only now, so that other threads wait for the imports too
-    return find()
 
 
 def find_through_callers(find: Callable[[], T | None], first: str = "") -> T | None:
@@ -44,7 +26,7 @@ def find_through_callers(find: Callable[[], T | None], first: str = "") -> T | N
     for module in _callers(first) if _HAS_LAZY_IMPORTS else ():
         if (found := find()) is not None:
             return found
-        resolve_lazy_imports(_globals_of(module))
+        resolve_in_module(module)
     return find()
 
 
@@ -57,8 +39,9 @@ def _callers(first: str) -> list[str]:
     return list(dict.fromkeys(name.rsplit(".", up)[0] for name in own for up in range(name.count(".") + 1)))
 
 
-def _globals_of(module: str) -> dict[str, Any]:
-    return getattr(sys.modules.get(module), "__dict__", {})
+def resolve_in_module(module: str) -> None:
+    """Resolve the lazy imports of a module, if it is loaded."""
+    resolve_lazy_imports(getattr(sys.modules.get(module), "__dict__", {}))
 
 
 def resolve_lazy_imports(names: dict[str, Any]) -> None:

@@ -99,7 +99,8 @@ def declare(kind: Any, name: str | None, given: Mapping[str, Any], function: Any
         TypeError: If it is not a plain function, or if a setting does not exist.
         ValueError: If the name or a setting is invalid.
     """
-    from leveret._base.lazy_imports import note_task_module
+    from leveret._base.lazy_imports import resolve_in_module
+    from leveret._types.late_modules import loaders
 
     if isinstance(function, (Task, NativeTask)):
         raise TypeError(f'cannot make a task of "{function.name}": it is a task already; decorate the plain function')
@@ -134,7 +135,7 @@ def declare(kind: Any, name: str | None, given: Mapping[str, Any], function: Any
     configure(spec, registry)
     if given.get("schedule") is not None:
         spec.schedule = _due(given["schedule"], function, spec.name, typed=spec.typed)
-    note_task_module(function.__module__)
+    loaders[function.__module__] = partial(resolve_in_module, function.__module__)
     return made
 
 

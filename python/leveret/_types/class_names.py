@@ -6,7 +6,7 @@ import pathlib
 import sys
 from typing import Any
 
-from leveret._base.lazy_imports import find_through_tasks
+from leveret._types.late_modules import load_until
 from leveret._types.objects import MOST_CLASSES, is_object, origin_of
 
 
@@ -38,7 +38,7 @@ def find_class(name: str) -> Any:
     found = _loaded_class(name)
     if found is not None or "<locals>" in name.partition("[")[0]:
         return found
-    return find_through_tasks(lambda: _loaded_class(name))
+    return load_until(lambda: _loaded_class(name))
 
 
 def _loaded_class(name: str) -> Any:
