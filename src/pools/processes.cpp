@@ -30,7 +30,8 @@ void copy_name(char* to, std::size_t room, const std::string& from, const char* 
 
 /// With one thread there is no extra child, because its user may rely on one job at a time.
 std::uint32_t most_children(const process_settings& settings) {
-  const bool recycles = settings.max_jobs_per_child != 0 || settings.max_bytes_per_child != 0;
+  // After an interrupted job, a child is replaced to end the programs that the job has started.
+  const bool recycles = settings.max_jobs_per_child != 0 || settings.max_bytes_per_child != 0 || settings.interrupts;
   return settings.processes + (recycles && settings.threads > 1 ? 2 : 1);
 }
 

@@ -45,6 +45,10 @@ def limited(name: str) -> None:
 def endless(name: str) -> None:
     start(name).wait()
 
+@app.task
+def polling(name: str) -> None:
+    start(name).wait(3600)
+
 @app.task(max_retries=0)
 def crash(name: str) -> None:
     start(name)
@@ -138,6 +142,20 @@ def _children(task: Path) -> list[str]:
         return (task / "children").read_text().split()
     except OSError:  # the thread has ended
         return []
+
+
+def test_a_terminated_job_with_programs_does_not_stall_a_worker_behind_a_long_job(app: leveret.App) -> None:
+    with Worker("programs:app", "--threads", "2", "--log-level", "info") as worker:
+        long = send(app, "code_of", "sh", "-c", "touch held; while [ -e held ]; do sleep 0.1; done")
+        until(Path("held").exists, "the long job runs")
+        job = send(app, "polling", "cancelled")
+        started("cancelled")
+        job.cancel(terminate=True)
+        worker.wait_log("extra_child")
+        assert send(app, "code_of", "true").result(PATIENCE) == 0
+        Path("held").unlink()
+        assert long.result(PATIENCE) == 0
+        ends_all_but_the_last("cancelled")
 
 
 def test_a_limit_lets_the_jobs_beside_it_end_first_with_their_programs(app: leveret.App) -> None:
