@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -113,7 +112,7 @@ class Steps:
         return operation(self, call.name, *args)
 
     async def awaiting(self, method: str, operation: Callable[..., Any], name: Any, *args: Any) -> Any:
-        """Do what `blocking` does, for a coroutine. An operation that is a plain function runs in a thread."""
+        """Do what `blocking` does, for a coroutine. Operations other than steps are plain, and run in a thread."""
         self.loop.watch()
         call = self._admit(method, name, is_async=True)
 
@@ -121,7 +120,7 @@ class Steps:
             if make_error := await self.replay.decide(call, self.loop):
                 raise make_error()
             perform = partial(operation, self, name, *args)
-            return await (perform() if inspect.iscoroutinefunction(operation) else self._in_thread(call, perform))
+            return await (perform() if method in {"step", "undo"} else self._in_thread(call, perform))
 
         timed = work if (deadline := innermost.get()) is None else partial(self._await_within, deadline, call, work)
         return await self.loop.among_branches(call, timed, self._recording(call))
@@ -193,8 +192,11 @@ class Steps:
         """Record how a call fails, in memory. The next call stores that."""
         self._going.add(call)
         try:
-            with self.recording_outage(call.name):
+            try:
                 yield
+            except Exception:
+                with self.recording_outage(call.name):  # only now, because each call would pay for it
+                    raise
         except (Waiting, GeneratorExit):
             raise
         except BaseException as error:

@@ -43,7 +43,8 @@ class CatchingUp:
         entries.read_all(self._run.client)
         for key, value in entries.values.copy().items():
             if key.startswith((STEP, FAILED)) and not ((entry := read_entry(value)).timed_out or entry.cancelled_after):
-                for timeout, taken in (*entry.within.items(), *((each, 0) for each in entry.blocks)):
+                around: list[tuple[_Timeout, int]] = [*entry.within.items(), *((each, 0) for each in entry.blocks)]
+                for timeout, taken in around:
                     found[timeout].append((key.partition(" ")[2], taken / 1000, entry.is_in_branch))
         return found
 
