@@ -37,7 +37,7 @@ SHOWN = {
     "Children": "ends ends_async ids results results_async",
     "CurrentJob": """args call call_async cancelled deadline headers id kwargs last_attempt local_tick queue receive
         receive_async result retry_count set_progress sleep sleep_async start start_async step step_async stopping task
-        tick undo undo_async version waiting""",
+        tick timeout undo undo_async version waiting""",
     "EndedJob": "args ended failure headers id job kwargs queue result started state task",
     "Engine": "advance now run_until_idle sent",
     "Job": """cancel cancel_async duplicate id progress progress_async queue result result_async state state_async task

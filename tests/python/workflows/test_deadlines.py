@@ -430,3 +430,19 @@ def test_a_job_that_has_timed_out_keeps_its_way_when_a_deployment_brings_job_tim
 
     new.__code__ = new.__code__.replace(co_name="old")
     assert (outcome(app, flow), done, round(clock.seconds)) == (None, ["invoice"], 30)
+
+
+def test_the_end_of_a_handlers_own_loop_is_no_timeout(app):
+    runs = []
+
+    async def work(job):
+        await job.step_async("first", int)
+        task = asyncio.create_task(job.sleep_async("beside", 0))
+        await (asyncio.sleep(0) if runs[1:] else task)  # a later run leaves it to `asyncio.run`, which cancels it
+
+    def flow():
+        runs.append(job := current_job())
+        asyncio.run(work(job))
+        job.sleep("pause", 1)
+
+    assert (outcome(app, flow, max_retries=0), len(runs)) == (None, 2)

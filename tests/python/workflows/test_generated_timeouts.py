@@ -269,7 +269,9 @@ def check(ledger, error):
             may_run_again = "failure" in map(words.get, inside)  # a failure is stored only by the next call
             assert may_run_again or name not in ledger.passed, f"{name} has taken both ways"
     if error:
-        assert {"asyncio", "wait_for", "anyio"} & {*words.values()}, "a job that catches its job.timeout is dead"
+        assert {"asyncio", "wait_for", "anyio"} & {*words.values()}, (
+            f"a job that catches its job.timeout is dead: {error}"
+        )
         assert re.search(r"(by|use) job\.timeout", error)
     else:
         assert {*effects} <= ledger.run.got, "the last run does not know of an effect"

@@ -98,12 +98,13 @@ class Timeouts:
         if task is None or task in self._tasks:
             return
         self._tasks.add(task)
-        record = weakref.WeakMethod(self._record_cancel)
-        observe(task).then = lambda: method(branch) if (method := record()) else None
+        record, loop = weakref.WeakMethod(self._record_cancel), task.get_loop()
+        observe(task).then = lambda: method(branch, loop) if (method := record()) else None
 
-    def _record_cancel(self, cancelled: Branch) -> None:
+    def _record_cancel(self, cancelled: Branch, loop: asyncio.AbstractEventLoop) -> None:
         """Record a cut, if that is why the caller has cancelled a task."""
-        timer, mine = timer_or(self._unseen_timer), here()
+        # At its end, `asyncio.run` cancels the tasks that are left. Only earlier releases have stored that as a cut.
+        timer, mine = timer_or(self._unseen_timer if loop.is_running() or self._owed else None), here()
         if timer is None or timer.when > time.monotonic() + EARLY or (timer.scope and timer.scope.is_repeated):
             return
         if timer.owner is not None and (timer.calls or timer.between_calls):  # it is stored by its number
