@@ -141,6 +141,7 @@ class Run:
     async def coroutine(self, name, word):
         if word == "slow step":
             await asyncio.sleep(2 * LIMIT)
+            await asyncio.sleep(0.001)  # another branch may have made the clock jump past both timers
             if any(name.startswith(f"{each}a") and self.ledger.words[each] == "job" for each in self.ledger.words):
                 self.ledger.wrong.append(f"{name} has outlived its deadline")
         self.function(name, word.removeprefix("slow "))
