@@ -160,7 +160,8 @@ class _Watch:
         handler that still runs some time later probably took it for the error of a single page or row.
         """
         entry.taken = True
-        entry.raised.acquire(blocking=False)
+        if not entry.raised.acquire(blocking=False):  # the handler has taken it after the last try, and is leaving
+            return
         try:
             self._running.remove(entry)
         except KeyError:

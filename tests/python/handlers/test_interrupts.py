@@ -212,6 +212,16 @@ def test_an_interrupt_at_any_step_leaves_the_limits_of_others_in_order() -> None
         limited(spin, 0.05)()
 
 
+def test_a_handler_that_is_leaving_is_not_interrupted_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    tries = []
+    monkeypatch.setattr(limits, "interrupt", lambda *args: tries.append(args))
+    watch, entry = limits._Watch(), limits._Entry(0, None)  # noqa: SLF001 - without a thread
+    watch._running.add(entry)  # noqa: SLF001
+    entry.raised.acquire()  # as `leave` does. Releasing it from outside could end the watching thread
+    watch._interrupt(entry)  # noqa: SLF001
+    assert (tries, entry.raised.locked()) == ([], True)
+
+
 def test_a_watch_whose_thread_could_not_be_started_is_started_by_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "_watch", limits._Watch())  # noqa: SLF001 - one whose thread has not been started
     with monkeypatch.context() as failing:
