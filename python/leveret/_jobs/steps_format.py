@@ -11,6 +11,7 @@ src/message/gates.hpp lists the gates. That of a job's steps has these entries, 
 | `failed NAME⇥timeout N` | the N-th timeout around the step has ended after it, and before the next call |
 | `failed NAME⇥cut N` | for the N-th time, another timer has cancelled calls that begin with this one |
 | `failed NAME⇥after timeouts` | `places`: the call sites of timeouts that had no call, and have led to this one |
+| `failed NAME⇥unseen timer` | no failure, but each run must read it: the call was in a timeout that no hook has seen |
 | `timeout NAME` | `until`: the deadline of a `job.timeout` |
 | `until N NAME` | `until`: the deadline of a run's N-th wait for a value or for children, counted from 1; `wants` |
 | `refused NAME` | `wants` and `refused`, as of the last run that was told only values of other types |
@@ -63,6 +64,7 @@ CAUSE = "\tcause"
 TIMEOUT = "\ttimeout "
 CUT = "\tcut "
 AFTER_TIMEOUTS = "\tafter timeouts"
+UNSEEN_TIMER = "\tunseen timer"
 VERSION = "version"
 VERSIONS = "versions"
 """The gate with an empty entry `N TASK` for each version above 1 with which a job has begun."""

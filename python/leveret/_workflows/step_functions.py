@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 import msgspec
 
 from leveret._base.clock import now
-from leveret._base.step_threads import store_outcome
+from leveret._base.step_threads import store_outcome, to_store_thread
 from leveret._jobs.job import Job, Jobs
 from leveret._jobs.outcomes import Outcomes
 from leveret._jobs.step_values import codec_of, returned_by
@@ -118,10 +118,10 @@ async def step_async(
 ) -> Any:
     """Do what `CurrentJob.step_async` describes."""
     begin = partial(steps.replay.begin, "step", name, for_result=True)
-    stored = await steps.loop.to_store_thread(begin) if steps.replay.caught else begin()
+    stored = await to_store_thread(begin) if steps.replay.caught else begin()
     codec = _codec(steps, name, function)
     if stored is not None and stored.children:
-        return await steps.loop.to_store_thread(_value, steps, name, stored, codec)
+        return await to_store_thread(_value, steps, name, stored, codec)
     if stored is not None:
         return _value(steps, name, stored, codec)
     steps.journal.classes.before_step(name, function, args, kwargs)

@@ -13,7 +13,7 @@ from leveret._base.awaiting import callers_loop
 from leveret._base.blocking import warn_of_blocking
 from leveret._base.clock import now
 from leveret._base.errors import BrokerUnavailable, Error, PublishUnknown, Reject, RetryAfter, TimedOut, Waiting
-from leveret._base.step_threads import store_outcome
+from leveret._base.step_threads import store_outcome, to_store_thread
 from leveret._base.worker_failures import is_worker_failure, returning
 from leveret._jobs.steps_format import STEP
 from leveret._workflows.async_deadlines import Block, await_siblings
@@ -87,7 +87,7 @@ class Steps:
         """Do what `Journal.read_ahead` does, in a thread."""
         if not self.journal.is_read_ahead:
             with self.recording_outage():
-                await self.loop.to_store_thread(self.journal.read_ahead)
+                await to_store_thread(self.journal.read_ahead)
 
     # Calls of the handler
 
@@ -141,7 +141,7 @@ class Steps:
         try:
             with deadline.around(call):
                 if deadline.must_ask_store(self.journal):
-                    await self.loop.to_store_thread(deadline.store, self.journal)
+                    await to_store_thread(deadline.store, self.journal)
                 deadline.store(self.journal)
                 return await work()
         except TimedOut as error:
@@ -158,7 +158,7 @@ class Steps:
             if unmet:
                 await self.replay.catching_up.wait(unmet)
             if unmet or call.earlier is None:  # a stored failure has had its turn
-                await await_siblings(deadline, self.loop.stand_still)
+                await await_siblings(deadline, self.loop.order.wait)
 
     def timeout(self, name: str, time: float | timedelta | datetime) -> Block:
         """Do what `CurrentJob.timeout` describes."""
@@ -291,7 +291,8 @@ class Steps:
         if self.run.wait is not None:
             return self.run.swallowed_wait()
         error = self.run.halted or self.replay.undos.skipped() or self.catch.swallowed()
-        if error is None and (self.journal.classes.found or self.loop.has_own_loop):
+        has_failures = self.journal.loaded is not None and self.journal.loaded.failed
+        if error is None and (self.journal.classes.found or self.loop.has_own_loop or has_failures):
             try:
                 with self.recording_outage():
                     error = self._other_way()
@@ -303,8 +304,12 @@ class Steps:
 
     def _other_way(self) -> BaseException | None:
         """Return or raise the error for a handler that a timeout or a missing class has led to its end."""
-        self.replay.failures.check_timeouts(end := Call("end", "", (), ()))
-        _run_now(self.loop.go_on_from_timeouts(end))
+        end = Call("end", "", (), ())
+        if self.loop.has_own_loop:
+            self.replay.failures.check_timeouts(end)
+            _run_now(self.loop.go_on_from_timeouts(end))
+        if self.replay.unseen_timers.meet(end):
+            self.replay.unseen_timers.guard(end)
         return check_end(self.replay.failures, self.journal) if self.journal.classes.found else None
 
     def fail(self, error: BaseException) -> str:

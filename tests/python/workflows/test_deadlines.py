@@ -446,3 +446,29 @@ def test_the_end_of_a_handlers_own_loop_is_no_timeout(app):
         job.sleep("pause", 1)
 
     assert (outcome(app, flow, max_retries=0), len(runs)) == (None, 2)
+
+
+@pytest.mark.parametrize("limited", [asyncio.wait_for, in_group, on_one_line])
+@pytest.mark.parametrize("change", ["late", "dropped"])
+def test_a_timeout_that_leaves_no_trace_in_the_handlers_own_loop_skips_no_payment(app, limited, change):
+    paid = []
+
+    async def pay(job):
+        is_first_run = not paid
+        await job.step_async("card", paid.append, "card")
+        if change == "late" or is_first_run:
+            await job.step_async("receipt", int)
+
+    def flow():
+        (job := current_job()).step("order", int)
+        is_late = True
+        with suppress(TimeoutError):
+            asyncio.run(limited(pay(job), -1 if paid and change == "late" else 600))
+            is_late = False
+        if is_late:
+            job.step("invoice", paid.append, "invoice")
+        job.sleep("pause", 1)
+
+    end = outcome(app, flow)
+    assert paid == ["card"]
+    assert "job.timeout" in end.message if change == "late" else end is None

@@ -46,6 +46,8 @@ class Workflow(NamedTuple):
     """Otherwise only waits and that replay interrupt it."""
     is_fixed: bool = True
     """Whether other timeouts than `job.timeout` get only the time that is left since the first run."""
+    is_in_except: bool = True
+    """Whether a fallback is in the `except` block, or after it."""
 
 
 def workflows(handlers, calls, timeouts, forks):
@@ -62,7 +64,7 @@ def workflows(handlers, calls, timeouts, forks):
     timeout = timed(call | forked(call) | timed(call))
     body = st.builds(lambda *nodes: [each for each in nodes if each], st.none() | call, timeout, st.none() | call)
     body |= st.tuples(forked(timed(call))).map(list)
-    return st.builds(Workflow, st.sampled_from(handlers), body, st.integers(0, 8), st.booleans(), st.booleans())
+    return st.builds(Workflow, st.sampled_from(handlers), body, st.integers(0, 8), *[st.booleans()] * 3)
 
 
 ASYNC, FORKS = ("async", "own loop"), ("gather", "group")
@@ -206,7 +208,11 @@ class Run:
             if now() + 5 < min(at for each, at in ledger.deadlines.items() if name.startswith(each)):
                 ledger.wrong.append(f"{name} has timed out early")
             self.point(f"{name} late")
-            await self.call(f"{name}fallback", "step")
+            if ledger.workflow.is_in_except:
+                return await self.call(f"{name}fallback", "step")
+        else:
+            return None
+        return await self.call(f"{name}fallback", "step")
 
     async def within(self, name, kind, left, block):
         if kind == "job":

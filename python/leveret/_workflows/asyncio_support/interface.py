@@ -34,7 +34,6 @@ _PATIENCE = 10
 class AsyncioSupport:
     """The branches and timeouts of one run. Plain calls come here too: a coroutine may wait for their thread."""
 
-    to_store_thread = staticmethod(to_store_thread)
     postponing_timeouts = staticmethod(postponing_timeouts)
 
     def __init__(self, replay: Replay) -> None:
@@ -197,10 +196,6 @@ class AsyncioSupport:
             if time.monotonic() > until or not are_others_alive(catch.began, [each for each, _ in catch.raised]):
                 return
             await asyncio.sleep(0.01)
-
-    async def stand_still(self) -> None:
-        """Wait until no branch is at the store, or on its way to a call."""
-        await self.order.wait(LAST)
 
     @staticmethod
     def has_timed_out() -> bool:

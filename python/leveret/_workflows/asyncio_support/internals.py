@@ -10,7 +10,7 @@ from typing import Any
 from leveret._base.errors import Unsupported
 from leveret._workflows.waiting import final
 
-__all__ = ["EXPIRING", "check_internals", "gatherer_of", "gathers_of", "is_in_race"]
+__all__ = ["EXPIRING", "check_internals", "gatherer_of", "gathers_of", "is_in_race", "timers_of"]
 
 EXPIRING = ("_on_timeout", "_release_waiter")
 """The callbacks of `asyncio.timeout`, and of `asyncio.wait_for` in Python 3.11."""
@@ -53,6 +53,12 @@ def is_in_race(task: object) -> bool:
         or _variable(each, "_wait", "return_when") == asyncio.FIRST_COMPLETED
         for each in _callbacks(task)
     )
+
+
+def timers_of(loop: object) -> list[asyncio.TimerHandle]:
+    """Return the timers of one of asyncio's own event loops, without those of `asyncio.sleep`."""
+    timers: list[Any] = [each for each in getattr(loop, "_scheduled", ()) if not each.cancelled()]
+    return [each for each in timers if "_set_result_unless_cancelled" not in repr(each)]
 
 
 @cache

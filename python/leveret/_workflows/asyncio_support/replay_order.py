@@ -94,7 +94,7 @@ class ReplayOrder:
         with self.away():
             await self.wait(rank)
 
-    async def wait(self, rank: float) -> None:
+    async def wait(self, rank: float = LAST) -> None:
         """Do what `take` does, outside a call."""
         turn = self._loop.create_future()
         heapq.heappush(self._waiting, (rank, tick(), turn))

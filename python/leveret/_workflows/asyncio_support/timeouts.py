@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from leveret._jobs.steps_format import CUT, TIMEOUT
 from leveret._workflows.asyncio_support.branches import adopt, here
-from leveret._workflows.asyncio_support.internals import check_internals
+from leveret._workflows.asyncio_support.internals import check_internals, timers_of
 from leveret._workflows.asyncio_support.timeout_scopes import Scope, run_scopes, scopes_around
 from leveret._workflows.asyncio_support.timers import EARLY, Timer, drop_timer, observe, timer_or, timers_around, watch
 from leveret._workflows.journal.entries import lazy_property
@@ -51,7 +51,7 @@ class Timeouts:
 
     def __init__(self, replay: Replay) -> None:
         self._journal, self._failures = replay.journal, replay.failures
-        self._catching_up = replay.catching_up
+        self._catching_up, self._old_timers = replay.catching_up, replay.unseen_timers
         self._calls: list[tuple[int, Branch, str]] = []
         self._cuts: set[tuple[Timer, Branch]] = set()
         self._counts = Counter[str]()
@@ -71,11 +71,12 @@ class Timeouts:
     def enter(self) -> None:
         """Watch the caller's event loop and task."""
         check_internals()
-        if watch(asyncio.get_running_loop()):
+        if watch(loop := asyncio.get_running_loop()):
             self._unseen_timer = Timer()
             for task in asyncio.all_tasks():
                 self._observe(task, adopt(task))
             self.unseen = Scope((), ANY_SITE)
+            self._old_timers.begin(timers_of(loop), is_cancelling=any(t.cancelling() for t in asyncio.all_tasks()))
         self._observe(asyncio.current_task(), here())
         self._end_due(asyncio.current_task())
 

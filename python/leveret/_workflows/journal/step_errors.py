@@ -84,6 +84,8 @@ class StoredError(Step, omit_defaults=True):
     """For an exception from outside the steps, and for a cut: the name of the call before it."""
     places: list[str] = []  # noqa: RUF012 - msgspec copies it
     """The call sites of the scopes that have timed out before their first call: see `Divergence`."""
+    first: str = ""
+    """For the mark of an unseen timer: the first call in its event loop."""
     was_last: bool = False
     """What `CurrentJob.last_attempt` was."""
     repeats: int = 0

@@ -39,6 +39,7 @@ from leveret._workflows.replay.early_timeouts import EarlyTimeouts
 from leveret._workflows.replay.failures import Failures
 from leveret._workflows.replay.other_ways import check_call
 from leveret._workflows.replay.undos import Undos
+from leveret._workflows.replay.unseen_timers import UnseenTimers
 from leveret._workflows.run import DOING
 from leveret._workflows.waiting import final
 
@@ -85,6 +86,7 @@ class Replay:
         self.failures = Failures(run, journal, self.catch)
         self.early_timeouts = EarlyTimeouts(journal, self.failures)
         self.catching_up = CatchingUp(run, journal)
+        self.unseen_timers = UnseenTimers(run, journal, self.failures)
         self.undos = Undos(self.failures, journal.classes)
         self.caught: set[str] = set()
         """The gates of children whose failure the handler has got as an exception."""
@@ -147,6 +149,8 @@ class Replay:
             if call.method in {"step", "undo"} and stored and stored.startswith(b'{"kind":"start"'):
                 call.method = "call"  # it waits for the child that earlier code has sent
             is_new = call.earlier is None and stored is None
+            if self.unseen_timers.meet(call) and is_new:
+                await loop.at_store(call, self.unseen_timers.guard, call)
             if (owed := self.undos.meet(call, is_new=is_new)) is not None:
                 return partial(self.undos.error, owed)
             if is_new and (cause := self.undos.cause_of(call)) is not None:

@@ -206,7 +206,8 @@ class Failures:
         seen = {id(each) for each in leaves(handled)}
         due = {each for each in found if not is_older_sibling(call.branch, each.call.branch, each.tick)}
         due.update(each for each in found if id(each.error) in seen)
-        if handled is not None and any(map(_cancellation_in, leaves(handled))):
+        is_cut_unseen = any(each.may_be_anywhere and each.timer and each.timer.handle is None for each in found)
+        if is_cut_unseen or (handled is not None and any(map(_cancellation_in, leaves(handled)))):
             due.update(each for each in found if each.may_be_anywhere)
         # A sibling hears of a failure by being cancelled.
         heard = max((each.tick for each in due if each.is_cancelled and each.timer is None), default=0)
