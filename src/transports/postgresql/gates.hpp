@@ -1,4 +1,4 @@
-/// Changes and reads gates: the functions of gate_store.hpp with the same names. gates.sql has the server's side.
+/// Changes and reads gates: the functions of gate_store.hpp with the same names. sql/gates/ has the server's side.
 #pragma once
 
 #include <vector>

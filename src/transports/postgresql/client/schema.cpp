@@ -40,9 +40,19 @@ constexpr const char* kSqlFiles[] = {
     ,
 #include "transports/postgresql/sql/owners.sql"
     ,
-#include "transports/postgresql/sql/gates.sql"
+#include "transports/postgresql/sql/gates/names.sql"
     ,
-#include "transports/postgresql/sql/parking.sql"
+#include "transports/postgresql/sql/gates/stored_form.sql"
+    ,
+#include "transports/postgresql/sql/gates/journal.sql"
+    ,
+#include "transports/postgresql/sql/gates/children.sql"
+    ,
+#include "transports/postgresql/sql/gates/waits.sql"
+    ,
+#include "transports/postgresql/sql/gates/permits.sql"
+    ,
+#include "transports/postgresql/sql/gates/commands.sql"
     ,
 #include "transports/postgresql/sql/turns.sql"
     ,

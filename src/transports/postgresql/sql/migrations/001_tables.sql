@@ -67,7 +67,7 @@ BEGIN
   CREATE TABLE once (key bytea PRIMARY KEY, value bytea NOT NULL, expires bigint NOT NULL);
   INSERT INTO once VALUES ('owner of the store', 'new', 253402300799000);  -- see store_owner.hpp
 
-  -- See gates.sql and parking.sql. `expires` is null while a gate has no lifetime of its own.
+  -- See gates/. `expires` is null while a gate has no lifetime of its own.
   CREATE TABLE gate (
     expires bigint, entries bigint NOT NULL DEFAULT 0, failed bigint NOT NULL DEFAULT 0, most bigint NOT NULL DEFAULT 0,
     held bigint NOT NULL DEFAULT 0, resting bigint NOT NULL DEFAULT 0, waiting bigint NOT NULL DEFAULT 0,
