@@ -308,3 +308,57 @@ def test_the_way_back_refuses_while_a_leveret_worker_finishes_its_job(site_on):
             (site.folder / "finish").touch()
         worker.wait(PATIENCE)
     assert counts(site.back()) == (0, 0, 0)
+
+
+def test_the_way_back_avoids_a_plain_list_that_celery_has_not_used(site_on):
+    site = site_on("redis", "sqlite")
+    site.add("old", "app.conf.broker_transport_options = {'priority_steps': [1, 5, 8]}")
+    site.python("old", "add.apply_async([1], task_id='old')")
+    site.python("new", "add.apply_async([1], task_id='new')")
+    assert "priority_steps" in reasons(site.back(expect=1))["new"]
+    assert counts(site.migrate()) == (1, 0, 0)
+    assert counts(site.back(expect=1)) == (0, 0, 2)
+    assert counts(site.back(options(priority_steps=[1, 5, 8]))) == (2, 0, 0)
+    with site.celery_worker():
+        until(lambda: ran(site) == ["new", "old"], "both jobs")
+
+
+@NIGHT
+@pytest.mark.parametrize(("steps", "stayed"), [([0, 3, 9], 0), ([3, 9], 1)])
+def test_a_worker_shows_whether_it_reads_the_plain_list(site_on, steps, stayed):
+    site = site_on("redis", "sqlite")
+    site.add("old", f"app.conf.broker_transport_options = {{'priority_steps': {steps}}}")
+    site.python("old", "add.apply_async([1], task_id='job', priority=3)")
+    site.migrate()
+    with site.celery_worker():
+        report = site.back(expect=stayed)
+        if stayed:
+            assert "priority_steps" in reasons(report)["job"]
+            site.back(options(priority_steps=steps))
+        until(lambda: ran(site) == ["job"], "the job")
+
+
+@pytest.mark.parametrize("run", ["usual", *(pytest.param(each, marks=NIGHT) for each in ("dry", "failing"))])
+def test_jobs_that_stay_outlast_the_delivery_limit_of_a_quorum_queue(site_on, run):
+    site = site_on("rabbitmq", "sqlite")
+    queue = "kombu.Queue('celery', queue_arguments={'x-queue-type': 'quorum', 'x-delivery-limit': 2})"
+    site.add("old", f"import kombu; app.conf.update(task_queues=[{queue}], accept_content=['json', 'pickle'])")
+    site.add("old", "app.conf.broker_transport_options = {'confirm_publish': True}")
+    if run == "failing":
+        site.add("new", WHILE_MOVING.replace("ACTION", "raise leveret.BrokerUnavailable('it is down')"))
+    jobs, serializer = 300, "pickle" if run == "usual" else "json"
+    how = f"task_id=f'{{n:03}}', serializer={serializer!r}, compression='gzip' if n % 2 else None"
+    site.python("old", f"for n in range({jobs}): add.apply_async([n], {how})")
+    for _ in range(4):
+        report = site.migrate(f"{BOTH} --dry-run") if run == "dry" else site.migrate(expect=1)
+        assert "it is down" in report if run == "failing" else sum(counts(report)) == jobs
+    with site.celery_worker():
+        assert ran(site) == [f"{n:03}" for n in range(jobs)]
+
+
+@NIGHT
+def test_the_way_back_uses_any_server_of_leverets_cluster(site_on):
+    site = site_on("redis", "rabbitmq")
+    site.python("new", "add.delay(1)")
+    site.environment["NEW"] = site.new.replace("@", f"@127.0.0.1:{free_port()},")
+    assert counts(site.back()) == (1, 0, 0)

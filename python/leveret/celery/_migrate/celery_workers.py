@@ -50,12 +50,17 @@ def _has_exchange(connection: Any, name: str) -> bool:
     return False
 
 
-def running_workers(connection: Any, conf: Any) -> list[Worker]:
-    """Return the workers that listen to remote control. One that has got SIGTERM no longer does."""
+def running_workers(connection: Any, conf: Any, *, by_plain_list: bool = False) -> list[Worker]:
+    """Return the workers that listen to remote control. One that has got SIGTERM no longer does.
+
+    With `by_plain_list`, the answer of a worker on Redis arrives only if its `priority_steps` include 0.
+    """
     if is_rabbitmq(connection) and not _has_exchange(connection, _exchange(conf)):
         return []
     likely, *others = dict.fromkeys(accepted(conf) + installed())
     with connection.channel() as channel:
+        if by_plain_list:
+            channel.priority_steps = [0]
         survey = _Survey(channel, _exchange(conf), is_amqp=is_rabbitmq(connection))
         survey.ask([likely], _FIRST_WAIT)
         survey.ask(others, _SECOND_WAIT)  # only if needed: a worker logs each question that it refuses

@@ -31,9 +31,9 @@ _AS_OPTIONS = ("group_index", "ignore_result", "parent_id", "retries", "root_id"
 _NOT_OF_APP = re.compile(
     "argsrepr|compression|eta|expires|group|group_index|id|ignore_result|kwargsrepr|lang|meth|origin|parent_id|"
     "redelivered|replaced_task_nesting|retries|root_id|shadow|stamped_headers|stamps|task|(soft_)?time_?limit|"
-    "x-(death|(first|last)-death-.*|(acquired|delivery)-count)"
+    "x-(death|(first|last)-death-.*|(acquired|delivery)-count|leveret-copied-by)"
 )
-"""The headers of Celery and of RabbitMQ."""
+"""The headers of Celery, of RabbitMQ and of this command."""
 _UUID = re.compile(r"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}")
 _EXPIRED = {"countdown": 1, "expires": 0}
 """The options of a job that ends as REVOKED without running. The delay outlasts the shortest expiry."""

@@ -10,13 +10,15 @@ from leveret.celery._migrate.brokers import is_rabbitmq
 from leveret.celery._migrate.celery_workers import running_workers
 from leveret.celery._migrate.formats import FORMATS, accepted, body_in
 from leveret.celery._migrate.rabbitmq import state_of
-from leveret.celery._migrate.redis_keys import RedisKeys
+from leveret.celery._migrate.redis_lists import Redis
 
 if TYPE_CHECKING:
+    from leveret.celery._migrate.redis_keys import RedisKeys
     from leveret.celery._migrate.report import Report
 
 _FIRST_DELAY, _DELAYED_DELIVERY, _DELAY_BITS = "celery_delayed_27", "celery_delayed_delivery", 28
 """Where Celery's delayed delivery begins and ends, and the words of a routing key that give its seconds."""
+_GIVE_STEPS = "give Celery's priority_steps and sep with --transport-options"
 
 
 class Returning(NamedTuple):
@@ -40,7 +42,9 @@ class Publisher:
         self._channel = celery.channel()
         self._producer = import_module("kombu").Producer(self._channel)
         self._is_amqp = is_rabbitmq(celery)
-        self._has_priorities = self._is_amqp or self._knows_lists(RedisKeys(celery))
+        redis = None if self._is_amqp else Redis(celery, conf, [], only=False)
+        self._has_priorities = redis is None or self._knows_lists(redis.keys)
+        self._doubts_plain_list = redis is not None and not self._has_priorities and redis.may_lack_plain_lists()
         if self._is_amqp:
             self._channel.tx_select()  # one wait for a batch, where kombu would confirm each message
         elif not self._has_priorities:
@@ -48,7 +52,7 @@ class Publisher:
         # A worker of a quorum queue that holds jobs with an ETA takes no others.
         self._delays_natively = self._is_amqp and state_of(celery, _FIRST_DELAY) is not None
         self._declared: set[str] = set()
-        self._workers = running_workers(celery, conf)
+        self._workers = running_workers(celery, conf, by_plain_list=not self._has_priorities)
         self._accepted = accepted(conf)
 
     def _knows_lists(self, keys: RedisKeys) -> bool:
@@ -78,6 +82,12 @@ class Publisher:
             raise ValueError(
                 "a Celery worker does not answer, so it may accept no format that is installed here; run the command "
                 "again when it is idle, or stop it and give the app its accept_content"
+                + ("" if self._is_amqp else f"; if its priority_steps lack 0, {_GIVE_STEPS}")
+            )
+        if self._doubts_plain_list and not self._workers:
+            raise ValueError(
+                "Celery has had jobs only in lists for priorities, so it may not read the plain list; start a Celery "
+                f"worker, or {_GIVE_STEPS}"
             )
         if self._workers and not readers and self._needs_reader:
             raise ValueError("no Celery worker reads its queue; start one, or name the queue with -Q")
@@ -95,7 +105,12 @@ class Publisher:
         if job.priority and not self._has_priorities:
             self._report.note(
                 "jobs with a priority go to the plain list of their queue, which Celery reads first; to keep "
-                "priorities, give Celery's priority_steps and sep with --transport-options"
+                f"priorities, {_GIVE_STEPS}"
+            )
+        if not self._has_priorities and not self._workers:
+            self._report.note(
+                "Celery reads these jobs only if its priority_steps include 0, as the default ones do; if not, "
+                f"migrate them to Leveret again, and on the way back {_GIVE_STEPS}"
             )
         if self._report.dry_run:
             return

@@ -10,6 +10,7 @@ from itertools import count, takewhile
 from typing import TYPE_CHECKING, Any
 
 from leveret.celery._migrate.brokers import BATCH, PATIENCE, Waiting, in_one_of
+from leveret.celery._migrate.renewal import Renewal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -28,8 +29,16 @@ def state_of(connection: Any, queue: str) -> Any:
 class Rabbit:
     """Queues of RabbitMQ. Messages that stay are held until the connection closes, so each is seen once."""
 
-    def __init__(self, connection: Any, queues: list[str], levels: str, bound: Callable[[str], set[str]]) -> None:
-        """`levels` names the queues of delayed messages, without their number. `bound` gives a routing key's queues."""
+    def __init__(
+        self, connection: Any, queues: list[str], levels: str, bound: Callable[[str], set[str]], *, renews: bool = False
+    ) -> None:
+        """`levels` names the queues of delayed messages, without their number. `bound` gives a routing key's queues.
+
+        `renews` is for Celery's queues. Leveret's have a high delivery limit, and its workers need the counts.
+        """
+        self._renewal = Renewal(connection) if renews else None
+        self._open: tuple[str, list[Any]] | None = None
+        """The queue and the messages of the batch that the caller has."""
         self._bound = cache(bound)
         self._connection = connection
         self._channel = connection.channel()
@@ -60,16 +69,37 @@ class Rabbit:
                 taken = self._take(queue, wanted)
                 left -= len(taken)
                 yield from self._batch(queue, taken)
-            # A channel passes 32 acknowledgements on to a quorum queue, and the others when those are stored. Closing
-            # it loses them. Each of these calls waits for the queue's log.
-            got = [self._channel.basic_get(queue) for _ in range(2 if size or late else 0)]
-            self._late[queue] = [self._channel.message_to_python(each) for each in got if each]
+            if size or late:
+                self._flush(queue)
+
+    def close(self) -> None:
+        """Renew the batch at which an error or a signal has ended the run."""
+        if self._open is not None:
+            queue, messages = self._open
+            self._renew(queue, messages)
+            self._flush(queue)
+
+    def _flush(self, queue: str) -> None:
+        # A channel passes 32 acknowledgements on to a quorum queue, and the others when those are stored. Closing it
+        # loses them. Each of these calls waits for the queue's log.
+        self._late[queue] = self._unseen([each for _ in range(2) if (each := self._channel.basic_get(queue))])
+
+    def _unseen(self, messages: list[Any]) -> list[Any]:
+        return [each for each in messages if not (self._renewal and self._renewal.has_made(each))]
+
+    def _renew(self, queue: str, messages: list[Any]) -> None:
+        # A copy would begin its delay again. At its limit, a delayed message only goes on to the next level.
+        if self._renewal and queue not in self._levels:
+            self._renewal.renew(queue, messages)
 
     def _batch(self, queue: str, messages: list[Any]) -> Iterator[list[Waiting]]:
-        yield (batch := [self._waiting(queue, each) for each in messages])
+        self._open = queue, messages
+        yield (batch := [self._waiting(queue, self._channel.message_to_python(each)) for each in messages])
+        self._open = None
         for each in batch:
             if each.is_done:
                 each.message.ack()
+        self._renew(queue, [message for message, each in zip(messages, batch, strict=True) if not each.is_done])
 
     def _waiting(self, queue: str, message: Any) -> Waiting:
         if queue not in self._levels:
@@ -86,7 +116,7 @@ class Rabbit:
             while len(taken) < wanted:
                 self._connection.drain_events(timeout=1)
         self._channel.basic_cancel(consumer)
-        return [*map(self._channel.message_to_python, taken)]
+        return self._unseen(taken)
 
     def stream(self, name: str) -> Iterator[Any]:
         """Yield the messages of a stream from its start, and then wait for more."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import ssl
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -31,7 +31,9 @@ from leveret.cli import _common
 from leveret.errors import BrokerUnavailable, NotFound
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Generator, Iterable
+
+    from leveret._structs import Server
 
 _OF_CELERY = {"amqp", "amqps", "pyamqp", "redis", "rediss", "redis+socket", "sentinel"}
 
@@ -55,11 +57,23 @@ def _check_apart(celery: Any, url: str) -> None:
         channel.queue_delete(name)
 
 
-def _through_kombu(url: str) -> AbstractContextManager[Any]:
-    """Return a connection to Leveret's broker if it is RabbitMQ, whose queues Leveret's own client cannot read."""
-    if not url.startswith("amqp"):
-        return nullcontext()
-    server, query = _core.rabbitmq_servers(url)[0], dict(parse_qsl(_core.split_results(url)[0].partition("?")[2]))
+@contextmanager
+def _through_kombu(url: str) -> Generator[Any]:
+    """Give a connection to Leveret's broker if it is RabbitMQ, whose queues Leveret's own client cannot read."""
+    servers = _core.rabbitmq_servers(url) if url.startswith("amqp") else []
+    with ExitStack() as stack:
+        connection = None
+        while servers and connection is None:
+            try:
+                connection = stack.enter_context(_to_server(servers.pop(0), url))
+            except BrokerUnavailable:
+                if not servers:
+                    raise
+        yield connection
+
+
+def _to_server(server: Server, url: str) -> AbstractContextManager[Any]:
+    query = dict(parse_qsl(_core.split_results(url)[0].partition("?")[2]))
     tls = {"certfile": server.certfile or None, "keyfile": server.keyfile or None, "ca_certs": query.get("cacertfile")}
     checks = {"cert_reqs": ssl.CERT_NONE} if query.get("verify") == "none" else {}
     login = {"userid": server.user, "password": server.password, "login_method": query.get("auth_mechanism")}
@@ -92,12 +106,13 @@ class _ToLeveret:
         def bound(key: str) -> set[str]:  # AMQP cannot read bindings
             return queues_for_key(conf, key) or ({key} if key and state_of(celery, key) else set())
 
-        source = Rabbit(celery, self.queues, "celery_delayed_", bound)
+        source = Rabbit(celery, self.queues, "celery_delayed_", bound, renews=True)
         if not self.only:
             found = ", ".join(source.queues) or "none"
             report.note(f"RabbitMQ cannot list its queues; found {found}; name any others with -Q")
         self._check_stopped(source.workers())
-        self._move(source.batches, source.total())
+        with closing(source):
+            self._move(source.batches, source.total())
         if not self.workers_exited and has_had_workers(celery, conf):
             report.is_unsure = True
             report.note(
@@ -113,6 +128,8 @@ class _ToLeveret:
         self._check_stopped([it.name for it in running if it.queues is None or any(map(source.is_wanted, it.queues))])
         self.revoked.update(source.revoked())
         with nullcontext() if report.dry_run else source.locked():
+            if not report.dry_run:
+                source.remember_lists()
             self._move(partial(source.batches, dry_run=report.dry_run), source.total())
         for name, jobs in source.unread().items():
             remedy = "give its global_keyprefix, sep or unacked_key with --transport-options, or name its queue with -Q"
