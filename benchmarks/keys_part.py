@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import subprocess
+import sys
 import tempfile
 from typing import TYPE_CHECKING
 
@@ -27,6 +29,13 @@ MOST_GROWTH = {"µs": 1.25, "queries/100 jobs": 1.1, "buffers/job": 1.5}
 SETTINGS = ("shared_preload_libraries = pg_stat_statements", "autovacuum = off")
 COUNTS = """SELECT coalesce(sum(calls), 0), coalesce(sum(shared_blks_hit + shared_blks_read), 0)
 FROM pg_stat_statements WHERE userid = 'app'::regrole"""
+COPY_NUMBER = """
+WITH RECURSIVE keys (k) AS (SELECT 1 UNION ALL SELECT k + 1 FROM keys WHERE k + 1 < {size})
+INSERT INTO entry (gate, key, failed, time, value)
+SELECT gate, CAST('=' || k AS {bytes}), failed, time, value FROM entry, keys WHERE k < {size};
+UPDATE gate SET entries = {size}, failed = {size} WHERE entries = 1
+"""
+"""Gives further keys the number of the key 0. `set_limit` would wait for the disk for each."""
 
 
 def handle(key: int) -> None:
@@ -45,19 +54,28 @@ class Site:
         else:
             self._task = app.task(name=kind, limit=leveret.at_most(NOT_REACHED, key="key"))(handle)
 
-    def fill(self) -> None:
-        """Add the load, run a job of each key, and check that the load is still there."""
+    def fill(self, database: str) -> None:
+        """Add the load to the app's database or file, run a job of each key, and check that the load is there."""
         if self._kind == "strict":
             self._task.send_many([(-1,)] * (1 + self._size))
             self._run(KEYS)
             found = sum(key.waiting for key in self._app.limits())
         else:
-            for key in range(self._size):
-                self._app.set_limit(self._kind, NOT_REACHED + 1, key=key)
+            if self._size:
+                self._set_numbers(database)
             self._run(KEYS)
             found = sum(key.most == NOT_REACHED + 1 for key in self._app.limits())
         if found != self._size:
             raise NotMeasuredError(f"there are {found:,} {LOADS[self._kind]}, not {self._size:,}")
+
+    def _set_numbers(self, database: str) -> None:
+        self._app.set_limit(self._kind, NOT_REACHED + 1, key=0)
+        copy = COPY_NUMBER.format(size=self._size, bytes="bytea" if self._server else "BLOB")
+        if self._server:
+            self._server.sql(f"SET search_path = leveret; {copy}", database=database)
+        else:  # in a process of its own, because two copies of SQLite in one process break each other's locks
+            script = "import sqlite3, sys; sqlite3.connect(sys.argv[1]).executescript(sys.argv[2])"
+            subprocess.run([sys.executable, "-c", script, database, copy], check=True)
 
     def contenders(self, jobs: int) -> list[Contender]:
         """Return a contender for each unit that the broker has."""
@@ -102,12 +120,12 @@ def measure(_node: object, rounds: int, say: Callable[[str], None], size: int = 
                 contenders: list[Contender] = []
                 for load in (0, size):
                     say(f"keys: adding {load:,} {LOADS[kind]}")
-                    name = f"{kind}_{load}"
-                    url = server.add_database(name) if server else f"sqlite:///{folder}/{name}.db"
+                    name = f"{kind}_{load}" if server else f"{folder}/{kind}_{load}.db"
+                    url = server.add_database(name) if server else f"sqlite:///{name}"
                     site = Site(apps.enter_context(leveret.App(url)), server, kind, load)
                     contenders += (own := site.contenders(jobs))
                     try:
-                        site.fill()
+                        site.fill(name)
                     except NotMeasuredError as why:
                         own[0].row.not_measured = str(why)
                     if server:
