@@ -11,6 +11,7 @@ import uuid
 from collections import defaultdict
 
 import leveret
+import psycopg
 import pytest
 from leveret import at_most
 from support.compiled import compiled
@@ -217,8 +218,8 @@ def test_a_later_send_stays_behind_a_transaction_that_joins_in_several_steps(pos
     [
         "DROP FUNCTION leveret.v1_orders_keys",
         (
-            "CREATE OR REPLACE FUNCTION leveret.store_messages(messages leveret.v1_message[]) RETURNS void "
-            "LANGUAGE sql AS ''"
+            "CREATE OR REPLACE FUNCTION leveret.own_functions() RETURNS regprocedure[] "
+            "LANGUAGE sql RETURN ARRAY['leveret.v1_hello()'::regprocedure]"
         ),
     ],
     ids=["never upgraded", "set up again"],
@@ -229,7 +230,13 @@ def test_a_schema_of_an_earlier_release_refuses_until_its_owner_has_upgraded_it(
     app.queues()
     sender, book, _ = ledger(f"{postgres.add_role(role, 'word')}?schema={schema_of(url)}", limit=at_most(1))
     query(url, "SELECT leveret.allow(%s, 'sender')", role)
-    query(url, change)
+    with connect(url) as db:
+        ask = f"SELECT {schema_of(url)}.v1_orders_keys()"
+        db.execute(ask)
+        db.commit()
+        query(url, change)
+        with pytest.raises(psycopg.errors.UndefinedFunction):  # also on a connection that has asked before
+            db.execute(ask)
     with app, sender:
         for refused in (lambda: book.send("a", 0), lambda: sender.set_limit("book", 2)):
             with pytest.raises(leveret.Unsupported, match="run leveret setup"):

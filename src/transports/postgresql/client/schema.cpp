@@ -114,15 +114,16 @@ std::string signature_of(const std::string& head) {
   return head.substr(0, open) + types + ')';
 }
 
-/// A function that lists itself and all that `sql` creates.
+/// A function that lists itself and all that `sql` creates. Callers' plans keep the list until a setup replaces it.
 std::string own_functions(const std::string& sql) {
   std::string list = "'own_functions()'";
   for (std::size_t at = sql.find(kCreateFunction); at != std::string::npos; at = sql.find(kCreateFunction, at)) {
     at += kCreateFunction.size();
     list.append(",\n    '").append(signature_of(sql.substr(at, sql.find(')', at) - at))).append("'");
   }
-  return std::string(kCreateFunction) + "own_functions() RETURNS regprocedure[] LANGUAGE plpgsql AS $$\nBEGIN\n" +
-         "  RETURN ARRAY[\n    " + list + "]::text[]::regprocedure[];\nEND $$;\n";
+  return std::string(kCreateFunction) +
+         "own_functions() RETURNS regprocedure[] LANGUAGE plpgsql IMMUTABLE AS $$\nBEGIN\n" + "  RETURN ARRAY[\n    " +
+         list + "]::text[]::regprocedure[];\nEND $$;\n";
 }
 
 /// The names of all that `sql` creates, with commas between them.

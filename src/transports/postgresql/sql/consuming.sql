@@ -34,7 +34,7 @@ BEGIN
   INTO snapshot, now, last_cancelled, is_owner, again, place;
   IF place <= now THEN
     PERFORM commit_quickly();
-    again := join_due_turns(place, now);
+    again := join_arrivals(place, latest);
     WITH moved AS (
       DELETE FROM delayed WHERE ctid = ANY (ARRAY(
         SELECT ctid FROM delayed WHERE due BETWEEN place AND now AND (parked OR gate IS NULL)

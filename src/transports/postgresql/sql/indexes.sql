@@ -21,6 +21,7 @@ BEGIN
       ('delayed_gate_msg_idx', 'delayed', '(gate, msg) WHERE ticket <> '''''),
       ('delayed_gate_parked_msg_idx', 'delayed', '(gate, parked, msg) WHERE gate IS NOT NULL AND NOT parked'),
       ('delayed_job_idx', 'delayed', '(job) WHERE job IS NOT NULL'),
+      ('delayed_parked_due_idx', 'delayed', '(parked, due) WHERE gate IS NOT NULL AND NOT parked'),
       ('delayed_queue_due_msg_idx', 'delayed', '(queue, due, msg) WHERE NOT parked'),
       ('delayed_queue_msg_idx', 'delayed', '(queue, msg) WHERE parked'),
       ('delayed_xid_idx', 'delayed', '(xid)'),

@@ -69,6 +69,7 @@ DECLARE
   answer text[] := '{}';
   one v1_message := messages[1];
   its_msg bigint;
+  turns bytea[];
 BEGIN
   -- The short way for the usual send.
   IF cardinality(messages) = 1 AND cardinality(results) = 0 AND one.key = '' AND one.due <= now_ms() THEN
@@ -80,6 +81,10 @@ BEGIN
       INSERT INTO ready (queue, seq, msg, jobs, bytes) VALUES (one.queue, its_msg, its_msg, one.jobs, octet_length(one.data));
     END IF;
     RETURN '';
+  END IF;
+  IF NOT pin AND (cardinality(messages) > 1 OR one.due = never_due()) THEN  -- not in an application's transaction
+    SELECT array_agg(DISTINCT (arrival_in(headers))[1]) INTO turns FROM unnest(messages) WHERE due = never_due();
+    PERFORM lock_turns(turns) WHERE turns IS NOT NULL;
   END IF;
   -- In the order of the keys, so that two senders cannot deadlock.
   FOR m IN SELECT ref, id, until, key_ms, key, job FROM unnest(messages) WHERE key_ms > 0 ORDER BY key, ref LOOP
@@ -96,7 +101,11 @@ BEGIN
     messages := ARRAY(SELECT each FROM unnest(messages) each WHERE each.ref <> ALL (skipped));
     results := ARRAY(SELECT each FROM unnest(results) each WHERE each.ref <> ALL (skipped));
   END IF;
-  PERFORM store_messages(messages);
+  IF turns IS NULL THEN
+    PERFORM store_messages(messages);
+  ELSE
+    PERFORM store_in_turn(messages, turns);
+  END IF;
   IF cardinality(results) > 0 THEN
     PERFORM store_results(results);
   END IF;
@@ -161,23 +170,13 @@ CREATE OR REPLACE FUNCTION v1_publish(
 RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
   my_answer text;
-  turns bytea[];
 BEGIN
   PERFORM expect(database = database_id()), commit_durably();
   INSERT INTO receipt VALUES (my_expires, my_token, '');
   -- The sender may have declared a queue long ago: see clean_queues.
   PERFORM announce(m.queue) FROM unnest(messages) m
   WHERE NOT EXISTS (SELECT FROM queue q WHERE q.name = m.queue AND q.idle_since IS NULL OFFSET 0);
-  IF cardinality(messages) > 1 OR (messages[1]).due = never_due() THEN
-    SELECT array_agg(DISTINCT (arrival_in(headers))[1]) INTO turns FROM unnest(messages) WHERE due = never_due();
-    PERFORM lock_gates(turns) WHERE turns IS NOT NULL;
-  END IF;
   my_answer := publish(messages, results, false);
-  IF turns IS NOT NULL THEN  -- arrivals that join here need no worker
-    PERFORM set_config('leveret.delays', 'off', true)
-    WHERE NOT EXISTS (SELECT FROM unnest(messages) WHERE due NOT IN (0, never_due()));
-    PERFORM wake_queue('!due') WHERE join_turns(turns);
-  END IF;
   IF my_answer <> '' THEN
     UPDATE receipt SET answer = my_answer WHERE expires = my_expires AND token = my_token;
   END IF;

@@ -172,7 +172,8 @@ BEGIN
            array_agg((gate, ticket, most, rest_ms, waiting, msg)::v1_limit_change ORDER BY ordinality) AS changes
     FROM unnest(changes) WITH ORDINALITY GROUP BY gate
   LOOP
-    SELECT ctid, x INTO step FROM gate x WHERE name = at_gate.name;
+    -- From the end, where the row comes before the versions that an old snapshot keeps.
+    SELECT ctid, x INTO step FROM gate x WHERE name BETWEEN at_gate.name AND at_gate.name ORDER BY name DESC LIMIT 1;
     IF NOT FOUND THEN
       CONTINUE WHEN NOT at_gate.is_needed;
       INSERT INTO gate AS x (name) VALUES (at_gate.name) RETURNING ctid, x INTO step;
