@@ -12,7 +12,7 @@ from leveret._workflows.replay.calls import Branch, Fork, current_branch, is_wit
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["adopt", "are_others_alive", "here", "is_raced", "left_behind", "make_task", "watched"]
+__all__ = ["adopt", "are_others_alive", "depth_of", "here", "is_raced", "left_behind", "make_task", "watched"]
 
 _DEEPEST = 64
 """A task below so many others counts as part of its parent, so that a chain of tasks does not fill the memory."""
@@ -33,6 +33,11 @@ def here() -> Branch:
     if (branch := _branch_of(task)) != current_branch.get():
         current_branch.set(branch)
     return branch
+
+
+def depth_of(branch: Branch) -> int:
+    """Return through how many tasks, at most, the handler waits for a branch. Call it in the event loop."""
+    return len(branch) if len(branch) < _DEEPEST else len(asyncio.all_tasks())
 
 
 def _branch_of(task: asyncio.Task[Any]) -> Branch:

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
+from leveret._workflows.asyncio_support.branches import depth_of, here
 from leveret._workflows.asyncio_support.timeout_scopes import Scope, scopes_around
 
 if TYPE_CHECKING:
@@ -16,8 +17,12 @@ if TYPE_CHECKING:
 
 _POLL_INTERVAL = 0.01
 ROUNDS = 32
-"""Of the event loop, for a result or a cancellation to pass through nested tasks. Each `gather` or `TaskGroup` takes
-up to four."""
+"""Of the event loop, for a result or a cancellation to pass through a few nested tasks."""
+
+
+def rounds_from_here() -> int:
+    """Return `ROUNDS`, or more for a deeply nested caller. Each `gather` or `TaskGroup` takes up to four."""
+    return max(ROUNDS, 4 * (depth_of(here()) + 2))
 
 
 @contextmanager
@@ -65,10 +70,12 @@ async def await_due_timeouts(*, one_has_ended: bool) -> None:
     for scope in scopes:
         if scope.overdue is not None:
             await asyncio.wrap_future(scope.overdue)
-            await asyncio.sleep(0)  # anyio puts off the cancellation of a task whose future has just got its result
+            # At least one: anyio puts off the cancellation of a task whose future has just got its result.
+            for _ in range(1 + rounds_from_here() - ROUNDS):
+                await asyncio.sleep(0)
 
 
 async def await_cancellations() -> None:
     """Let the cancellation of a timer that has just fired reach the caller."""
-    for _ in range(ROUNDS):
+    for _ in range(rounds_from_here()):
         await asyncio.sleep(0)

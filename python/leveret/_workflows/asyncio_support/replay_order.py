@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from leveret._workflows.asyncio_support.branches import here, left_behind
-from leveret._workflows.asyncio_support.postponing import ROUNDS
+from leveret._workflows.asyncio_support.postponing import ROUNDS, rounds_from_here
 from leveret._workflows.asyncio_support.timers import EARLY, seconds_left
 from leveret._workflows.replay.calls import tick
 
@@ -42,6 +42,7 @@ class ReplayOrder:
         self._waiting: list[tuple[float, int, asyncio.Future[None]]] = []
         self._calls: dict[asyncio.Future[None], Call] = {}
         self._away = 0
+        self._rounds = ROUNDS
         self._quiet = 0
 
     @contextmanager
@@ -49,6 +50,7 @@ class ReplayOrder:
         """Record a call during a `with` block. Nobody gets a turn while it is at the store."""
         done: asyncio.Future[None] = self._loop.create_future()
         self._calls[done] = call
+        self._rounds = max(self._rounds, rounds_from_here())
         try:
             yield
         finally:
@@ -110,7 +112,7 @@ class ReplayOrder:
             self._loop.call_later(_POLL_INTERVAL, self._poll)
             return
         self._quiet += 1
-        if self._quiet > ROUNDS:  # no branch is on its way to a call
+        if self._quiet > self._rounds:  # no branch is on its way to a call
             self._quiet, self.is_ordering = 0, False
             while self._waiting and not self.is_ordering:
                 rank, _, turn = heapq.heappop(self._waiting)
