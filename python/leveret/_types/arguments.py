@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import logging
 import typing
 from contextlib import suppress
@@ -12,7 +11,7 @@ import msgspec
 
 from leveret._types.annotations import hints_of, import_error_of, signature_of
 from leveret._types.decoding import UNIONS, UnpackedError, decode_hook, readable
-from leveret._types.signature import IS_BYTES, KINDS, is_hashable
+from leveret._types.signature import IS_BYTES, is_hashable, single_parameters
 from leveret._types.type_tags import read, read_packed
 
 if TYPE_CHECKING:
@@ -41,11 +40,11 @@ def parameters_of(function: Callable[..., Any], task: str, *, typed: bool = True
     """Return the parameters of a task's function. If it is not `typed`, its annotations do not count."""
     hints = hints_of(function) if typed else {}
     found: list[Parameter] = []
-    for name, parameter in signature_of(function, typed=typed).parameters.items():
-        hint = hints.get(name, Any)
-        cause = import_error_of(function, name) if isinstance(hint, str) else None
-        mask, decode = _reader(readable_or_any(hint, f'the argument "{name}"', task, cause))
-        found.append((KINDS[parameter.kind], name, mask, decode, parameter.default is inspect.Parameter.empty))
+    for written, parameter in signature_of(function, typed=typed).parameters.items():
+        for kind, name, hint, required in single_parameters(parameter, hints.get(written, Any)):
+            cause = import_error_of(function, written) if isinstance(hint, str) else None
+            mask, decode = _reader(readable_or_any(hint, f'the argument "{name}"', task, cause))
+            found.append((kind, name, mask, decode, required))
     return found
 
 

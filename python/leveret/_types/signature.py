@@ -15,13 +15,14 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from leveret import _core
+from leveret._types import aliases, objects
 from leveret._types.annotations import hints_of, signature_of
 from leveret._types.decoding import UNIONS, decode_hook, mismatch, readable
 from leveret._types.describing import Describer, describer_of
 from leveret._types.encoding import to_builtins
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
 _Check = typing.Callable[[bytes], "tuple[str, str] | None"]
 _DECIMAL = re.compile(rb'"-?[0-9][0-9.E+-]*"')
@@ -48,6 +49,25 @@ class Compiled(typing.NamedTuple):
     """The type of the result. Any if the signature does not have one."""
 
 
+def single_parameters(parameter: inspect.Parameter, hint: Any) -> Iterator[tuple[str, str, Any, bool]]:
+    """Yield the kind, the name and the annotation of a parameter, and whether it is required.
+
+    `*args: *tuple[A, B]` and `**kwargs: Unpack[Options]` stand for several.
+    """
+    whole, kind, name = aliases.unpacked(hint), KINDS[parameter.kind], parameter.name
+    parts, options = typing.get_args(whole), aliases.unsubscripted(whole)
+    if kind == "var_positional" and typing.get_origin(whole) is tuple and not any(map(aliases.unpacked, parts)):
+        yield from (("positional", f"{name}[{place}]", each, True) for place, each in enumerate(parts))
+    elif kind == "var_keyword" and objects.is_typed_dict(options):
+        for field in objects.fields(options):
+            each = aliases.filled_in(aliases.unqualified(field.annotation), aliases.variables_of(whole))
+            yield "keyword_only", field.name, each, objects.is_required(options, field)
+        if (extra := objects.extra_items(whole)) is not typing.Never:  # a subclass may have more keys
+            yield kind, name, extra or Any, False
+    else:
+        yield kind, name, hint, parameter.default is inspect.Parameter.empty
+
+
 def compile_signature(function: Callable[..., Any], task: str, *, native: bool, typed: bool = True) -> Compiled:
     """Compile the signature of `function` for the task with this name.
 
@@ -58,14 +78,17 @@ def compile_signature(function: Callable[..., Any], task: str, *, native: bool, 
     """
     compiled = _core.Signature(task, native, to_builtins, marks=typed and not native)  # a stub may be mistaken
     hints = hints_of(function) if typed else {}
-    for name, parameter in signature_of(function, typed=typed or native).parameters.items():
-        required = parameter.default is inspect.Parameter.empty
-        mask, check, types = _checks(hints.get(name, Any))
-        default = None if required else parameter.default
-        try:
-            compiled.add(KINDS[parameter.kind], name, mask, check, required, default, None if native else types)
-        except ValueError as error:
-            raise ValueError(f'cannot use "{task}" as a task: {error}') from None
+    for written, parameter in signature_of(function, typed=typed or native).parameters.items():
+        hint = hints.get(written, Any)
+        default = None if parameter.default is inspect.Parameter.empty else parameter.default
+        for kind, name, each, required in single_parameters(
+            parameter, Any if native and aliases.unpacked(hint) else hint
+        ):
+            mask, check, types = _checks(each)
+            try:
+                compiled.add(kind, name, mask, check, required, default, None if native else types)
+            except ValueError as error:
+                raise ValueError(f'cannot use "{task}" as a task: {error}') from None
     returns = hints.get("return")
     try:
         returns = Any if returns is None or returns is type(None) else readable(returns)
