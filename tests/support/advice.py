@@ -14,6 +14,7 @@ import leveret
 import leveret.celery
 import leveret.celery.result
 import leveret.testing
+from leveret._base.syntax import syntax_tree
 from leveret.cli import root
 
 from support.paths import ROOT
@@ -54,7 +55,7 @@ CPP_TOKENS = re.compile(r"""//.*|'(?:\\.|[^'\\])'|"((?:\\.|[^"\\\n])*)\"""")
 
 def python_texts(source):
     """Yield the line and the text of each string but docstrings."""
-    nodes = [ast.parse(source)]
+    nodes = [syntax_tree(source)]
     while nodes:
         match node := nodes.pop():
             case ast.Expr(ast.Constant()):
@@ -120,7 +121,7 @@ def calls_in(text, owners=OWNERS):
     """Yield each call of Leveret in a text, and what is wrong with it or None."""
     for code in CALLS.findall(text.replace("…", "...").partition("SELECT ")[0]):
         try:
-            tree = ast.parse(code)
+            tree = syntax_tree(code)
         except SyntaxError:
             continue  # SQL, C++ or a signature
         for call in ast.walk(tree):
