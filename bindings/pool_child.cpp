@@ -8,8 +8,12 @@
 #include <algorithm>
 #include <csignal>
 #include <cstdio>
+#include <future>
 #include <memory>
+#include <optional>
 #include <string>
+#include <system_error>
+#include <thread>
 #include <utility>
 #include <vector>
 
@@ -33,6 +37,38 @@ namespace {
 /// How long to wait before Python's signal handlers can run.
 constexpr std::uint32_t kSignalSliceMs = 100;
 
+/// On a new thread, because the task's function may hang, or a handler may keep the interpreter's lock.
+std::optional<std::int64_t> find_backoff(const std::shared_ptr<nb::object>& handlers, const std::string& task,
+                                         std::uint32_t failures) {
+  const auto delay = std::make_shared<std::promise<std::int64_t>>();
+  std::future<std::int64_t> found = delay->get_future();
+  const auto call = [delay, handlers, task, failures] {
+    if (!handlers->is_valid()) return;
+    try {
+      delay->set_value(nb::cast<std::int64_t>(handlers->attr("backoff_ms")(task, failures)));
+    } catch (nb::python_error& error) {
+      error.discard_as_unraisable("a task's backoff");
+      delay->set_value(-1);
+    }
+  };
+  try {
+    std::thread([call] { with_gil(call); }).detach();
+  } catch (const std::system_error&) {  // no more threads
+    return std::nullopt;
+  }
+  if (found.wait_for(core::kBackoffPatience) != std::future_status::ready) return std::nullopt;
+  return found.get();
+}
+
+nb::object call_within(const nb::bytes& directory, const nb::dict& variables, const nb::callable& function) {
+  core::surroundings given{directory.c_str(), {}};
+  for (const auto [name, value] : variables) {
+    given.variables.emplace(nb::cast<nb::bytes>(name).c_str(), nb::cast<nb::bytes>(value).c_str());
+  }
+  const core::thread_surroundings used(given);
+  return function();
+}
+
 class pool_child {
  public:
   pool_child(int memory, int news, std::uint32_t child, const std::vector<std::pair<std::string, std::string>>& plugins,
@@ -42,15 +78,21 @@ class pool_child {
     core::print_by_lines();
     for (const auto& [path, kept] : plugins) core::load_plugin(path, tasks_, kept);
     add_handlers(handlers, tasks_);
+    *handlers_ = nb::borrow(handlers);
     const gil_released released;
     tasks_.enter_lifespans();
     child_ = std::make_unique<core::pool_child>(memory, news, child, tasks_, log_, [] { _exit(0); });
+    child_->find_backoffs_by(
+        [this](const std::string& task, std::uint32_t failures) { return find_backoff(handlers_, task, failures); });
   }
   pool_child(const pool_child&) = delete;
   pool_child& operator=(const pool_child&) = delete;
   ~pool_child() {
-    const gil_released released;
-    child_.reset();
+    {
+      const gil_released released;
+      child_.reset();
+    }
+    handlers_->reset();
   }
 
   void tell(const std::string& name, const std::string& value) { child_->tell(name, value); }
@@ -80,6 +122,8 @@ class pool_child {
   }
 
  private:
+  // A thread of `find_backoff` may outlive this object, and then finds it empty.
+  const std::shared_ptr<nb::object> handlers_ = std::make_shared<nb::object>();
   core::registry tasks_;
   core::stderr_log log_;
   std::unique_ptr<core::pool_child> child_;
@@ -93,6 +137,9 @@ void init_pool_child(nb::module_& m) {
         "Makes the system kill this process when its parent exits. Leaves signals that reach both to the parent.");
   m.def("record_python_frames", &core::record_python_frames, nb::arg("signal"), nb::arg("pipe"),
         "Adds to the stack of a crash what the handler of `signal` writes to `pipe`.");
+  m.def("call_within", &call_within, nb::arg("directory"), nb::arg("variables"), nb::arg("function"),
+        nb::sig("def call_within(directory: bytes, variables: dict[bytes, bytes], function: typing.Any) -> typing.Any"),
+        "Calls a function. The connections that it opens use this directory and these environment variables.");
   m.def("is_cut_off", &core::is_cut_off,
         "Whether the grace period has ended, so that no outcome of this process counts.");
   m.def("wait_to_load", &core::wait_to_load, nb::arg("memory"), nb::arg("child"), nb::call_guard<gil_released>(),

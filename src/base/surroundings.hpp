@@ -3,10 +3,36 @@
 /// python/leveret/_base/config.py does the same for what Python reads. Any thread may call these functions.
 #pragma once
 
+#include <map>
 #include <string>
 #include <string_view>
 
 namespace leveret::core {
+
+struct surroundings {
+  std::string directory;
+  std::map<std::string, std::string> variables;
+
+  /// As `getenv`.
+  [[nodiscard]] const char* variable(const char* name) const;
+  /// As `with_home`, and a relative path starts at `directory`.
+  [[nodiscard]] std::string path(std::string_view given) const;
+};
+
+/// The kept ones, or else the present ones. Of the variables, it has at least HOME and those with a prefix.
+[[nodiscard]] surroundings copy_surroundings(std::string_view prefix);
+
+/// While it exists, the calling thread keeps the given ones. For workers that share their process with a program.
+class thread_surroundings {
+ public:
+  explicit thread_surroundings(const surroundings& given);
+  ~thread_surroundings();
+  thread_surroundings(const thread_surroundings&) = delete;
+  thread_surroundings& operator=(const thread_surroundings&) = delete;
+
+ private:
+  const surroundings* earlier_;
+};
 
 /// Keeps the present directory and variables while it exists. A process has at most one at a time.
 class kept_surroundings {

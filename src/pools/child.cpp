@@ -257,6 +257,8 @@ void pool_child::tell(std::string_view name, std::string_view value) {
   outcome_writer(state_, state_.first_writer(index_), news_).fact(name, value);
 }
 
+void pool_child::find_backoffs_by(backoff_finder finder) { find_backoff_ = std::move(finder); }
+
 void pool_child::start() {
   outcome_writer out(state_, state_.first_writer(index_), news_);
   for (const auto& task : settings_.tasks->tasks()) {
@@ -288,6 +290,7 @@ void pool_child::watch_interrupts() {
     if (std::find(contexts.begin(), contexts.end(), task->context) == contexts.end()) contexts.push_back(task->context);
   }
   std::uint64_t next = h.interrupted.load(std::memory_order_acquire);
+  std::uint64_t question = 0;
   while (!over_.load(std::memory_order_relaxed)) {
     const std::uint32_t seen = h.interrupts.load(std::memory_order_seq_cst);
     if (h.cut_off.load(std::memory_order_seq_cst)) return cut_off(contexts);
@@ -305,8 +308,24 @@ void pool_child::watch_interrupts() {
         parked_out_.notify();
       }
     }
+    const std::uint64_t asked = state_.child(index_).backoff.asked;
+    if (asked != 0 && std::exchange(question, asked) != asked) answer_backoff(asked);
     if (!over_.load(std::memory_order_relaxed)) os::futex_wait(h.interrupts, seen);
   }
+}
+
+void pool_child::answer_backoff(std::uint64_t question) {
+  shared_backoff& shared = state_.child(index_).backoff;
+  std::optional<std::int64_t> delay = -1;
+  for (const auto& task : settings_.tasks->tasks()) {
+    if (task->key != shared.task || !find_backoff_) continue;
+    delay = find_backoff_(task->name, shared.failures);
+    break;
+  }
+  if (!delay) return;
+  shared.delay_ms = *delay;
+  shared.answered = question;
+  parked_out_.notify();
 }
 
 void pool_child::cut_off(const std::vector<handler_context*>& contexts) {

@@ -7,6 +7,8 @@
 #include <functional>
 #include <memory>
 #include <mutex>
+#include <optional>
+#include <string>
 #include <thread>
 #include <vector>
 
@@ -46,6 +48,10 @@ class pool_child {
 
   /// Reports a fact about this child to the worker process. Call it before `start`.
   void tell(std::string_view name, std::string_view value);
+  /// Returns `shared_backoff::delay_ms`, or nullopt if that takes longer than `kBackoffPatience`.
+  using backoff_finder = std::function<std::optional<std::int64_t>(const std::string& task, std::uint32_t failures)>;
+  /// For tasks with `backoff_function` in their signature. Call it before `start`.
+  void find_backoffs_by(backoff_finder finder);
   /// Reports the tasks to the worker process, and starts the threads, unless the calling thread is the only one that is
   /// needed.
   void start();
@@ -68,6 +74,7 @@ class pool_child {
   void serve(std::uint32_t thread, const std::function<void()>& on_signal = {});
   /// Passes on requests to interrupt handlers.
   void watch_interrupts();
+  void answer_backoff(std::uint64_t question);
   /// What a thread keeps between blocks.
   struct thread_state {
     std::uint32_t writer;
@@ -109,6 +116,7 @@ class pool_child {
   std::atomic<std::uint64_t> taken_{0};   // lines; counted only with `max_jobs_`
   std::atomic<std::uint64_t> taking_{0};  // the same, and those that threads are about to take
   run_settings settings_;
+  backoff_finder find_backoff_;
   std::unique_ptr<loop> clock_;
   std::unique_ptr<jobs_of_child> jobs_;
   std::unique_ptr<shared_times> parked_times_;

@@ -9,6 +9,7 @@
 
 #include "base/system.hpp"
 #include "codec/codec.hpp"
+#include "handlers/call_line.hpp"
 #include "message/crashes.hpp"
 #include "pools/crash_report.hpp"
 #include "pools/processes.hpp"
@@ -81,7 +82,7 @@ void process_pool::on_child_end(const child_end& end) {
 void process_pool::sort_out(const child_end& end, const std::map<block_key, std::uint32_t>& taken) {
   const std::uint32_t child = end.child;
   // In this order, because a line moves from the taken ones to its writer, and then to the ended ones.
-  std::vector<packed_line> elsewhere;
+  std::vector<packed_line> elsewhere = backoffs_.lines();
   for (std::uint32_t other = 0; other < statuses_.size(); ++other) {
     if (other == child || !statuses_[other].running) continue;
     const std::vector<packed_line> theirs = running_of(other);
@@ -150,7 +151,7 @@ void process_pool::sort_out(const child_end& end, const std::map<block_key, std:
             end_terminated(block, line, end, *killed);
           } else {
             const auto own_end = ends.find(packed);
-            charge(block, line, own_end == ends.end() ? end : own_end->second, killed);
+            if (!charge(block, line, own_end == ends.end() ? end : own_end->second, killed)) continue;
           }
         } else if (std::find(alone.begin(), alone.end(), packed) != alone.end()) {
           ++block.owner->open_;
@@ -209,7 +210,7 @@ unix_ms process_pool::add_time(const child_end& end, packed_line line, std::stri
   return 0;
 }
 
-void process_pool::charge(const placed_block& block, std::uint32_t line, const child_end& end,
+bool process_pool::charge(const placed_block& block, std::uint32_t line, const child_end& end,
                           const killed_line* killed) {
   const std::uint32_t index = block.view.index(line);
   const std::string process = "process " + std::to_string(end.pid);
@@ -225,6 +226,8 @@ void process_pool::charge(const placed_block& block, std::uint32_t line, const c
     error += stack_text(end.stack);
   }
   process_work& w = *block.owner;
+  const bool is_call = w.what().msg.reply == kCallReply;  // only its head is JSON
+  const std::string task_of_call(is_call ? returner_.task_of(head_of_call(w.line(index))) : std::string_view());
   const bool kept_step =
       w.kept_step_.count(std::string(returner_.identify(w.what().msg, w.line(index), index).id)) != 0;
   line_returner::charged charged =
@@ -232,9 +235,12 @@ void process_pool::charge(const placed_block& block, std::uint32_t line, const c
                        error + stack_text(killed != nullptr ? killed->stack.value_or("") : ""), charging_,
                        max_crashes_of(w.what().msg.headers, settings_.max_crashes), loop_->wall(), kept_step);
   log_->log(LEVERET_WARNING, killed != nullptr ? "job_over_limit" : "job_crashed", charged.failure.id, error);
+  if (is_call) charged.failure.task = task_of_call;
   charged.failure.started = add_time(end, pack(block.view.head().key, line), charged.failure.task);
+  if (backoffs_.take(pack(block.view.head().key, line), charged)) return false;
   w.fail(std::move(charged.failure), charged.who.result_id, charged.who.result_line, charged.dead_reason,
          charged.attempts);
+  return true;
 }
 
 void process_pool::end_terminated(const placed_block& block, std::uint32_t line, const child_end& end,

@@ -33,6 +33,7 @@ void process_pool::look() {
   }
   drain();
   for (const block_key key : ended) end_block(key);
+  backoffs_.check();
   place();
 }
 

@@ -172,6 +172,13 @@ ended_lines process_work::take_ended() {
 
 std::vector<failed_line> process_work::take_failures() { return std::exchange(failures_, {}); }
 
+void process_work::apply_backoff(failed_line& failure) const {
+  const auto found = backoffs_.find({failure.task, failure.next_retry_count});
+  if (failure.fate != line_fate::retry || found == backoffs_.end() || found->second.count() < 0) return;
+  failure.fate = line_fate::retry_after;
+  failure.delay = found->second;
+}
+
 void process_work::fail(failed_line failure, std::string_view result_id, std::uint32_t result_line,
                         std::string_view dead_reason, std::uint32_t attempts) {
   if (wants_results()) results_.add_failure(result_id, result_line, failure, dead_reason, attempts);

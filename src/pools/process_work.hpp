@@ -1,9 +1,12 @@
 /// A delivery whose lines run in child processes. Used on the loop only.
 #pragma once
 
+#include <chrono>
+#include <map>
 #include <memory>
 #include <set>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "pools/shared_state.hpp"
@@ -24,6 +27,7 @@ class process_work final : public work, public std::enable_shared_from_this<proc
   void release_thread() override;
   [[nodiscard]] std::vector<result_chunk> take_results() override;
   [[nodiscard]] std::vector<failed_line> take_failures() override;
+  void apply_backoff(failed_line& failure) const override;
   [[nodiscard]] std::vector<std::uint32_t> running_lines(std::size_t most) const override;
   [[nodiscard]] std::vector<std::uint32_t> unended() const override;
   [[nodiscard]] ended_lines take_ended() override;
@@ -34,6 +38,7 @@ class process_work final : public work, public std::enable_shared_from_this<proc
 
  private:
   friend class process_pool;
+  friend class backoff_requests;
 
   void fail(failed_line failure, std::string_view result_id, std::uint32_t result_line, std::string_view dead_reason,
             std::uint32_t attempts);
@@ -60,6 +65,8 @@ class process_work final : public work, public std::enable_shared_from_this<proc
   bool finished_ = false;
   result_collector results_;
   std::vector<failed_line> failures_;
+  // By task and number of failures. Negative: the function has failed.
+  std::map<std::pair<std::string, std::uint32_t>, std::chrono::milliseconds> backoffs_;
   std::set<std::string> kept_step_;                   // the ids of its jobs that have kept a new step
   std::vector<std::uint32_t>* read_lines_ = nullptr;  // during `take_ended`: gets the lines whose outcomes are read
 };

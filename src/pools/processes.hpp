@@ -31,6 +31,7 @@
 #include "base/loop.hpp"
 #include "handlers/attempt.hpp"
 #include "pools/arena.hpp"
+#include "pools/backoff_requests.hpp"
 #include "pools/child_processes.hpp"
 #include "pools/job_watchdog.hpp"
 #include "pools/outcome_stream.hpp"
@@ -141,6 +142,7 @@ class process_pool final : public pool {
  private:
   friend class process_work;
   friend class job_watchdog;
+  friend class backoff_requests;
   using clock = loop::clock;
 
   // Lines that wait for a place in shared memory.
@@ -190,7 +192,9 @@ class process_pool final : public pool {
   [[nodiscard]] bool is_taking_elsewhere(std::uint32_t child) const noexcept;
   [[nodiscard]] std::vector<packed_line> running_of(std::uint32_t child) const;
   void sort_out(const child_end& end, const std::map<block_key, std::uint32_t>& taken);
-  void charge(const placed_block& block, std::uint32_t line, const child_end& end, const killed_line* killed);
+  /// Returns false if `backoffs_` ends the line later.
+  [[nodiscard]] bool charge(const placed_block& block, std::uint32_t line, const child_end& end,
+                            const killed_line* killed);
   void end_terminated(const placed_block& block, std::uint32_t line, const child_end& end, const killed_line& killed);
   /// Measures an attempt whose process has ended. Returns when it began, or 0 if that is unknown.
   unix_ms add_time(const child_end& end, packed_line line, std::string_view task);
@@ -224,6 +228,7 @@ class process_pool final : public pool {
   std::vector<leaving_block> leaving_;
   std::vector<process_status> statuses_;
   job_watchdog watchdog_{*this};
+  backoff_requests backoffs_{*this};
   const own_times times_ = make_times();  // for attempts that ended with their process
   shared_times killed_times_{*times_};
   child_deaths deaths_;

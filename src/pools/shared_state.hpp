@@ -155,11 +155,25 @@ struct shared_header {
 
 enum class child_state : std::uint32_t { starting, ready, ending };
 
+/// The time in which a child must answer a `shared_backoff`.
+inline constexpr std::chrono::seconds kBackoffPatience{5};
+
+/// A question for a task's backoff function (backoff_requests.hpp). Each side writes its words in this order.
+struct shared_backoff {
+  std::atomic<task_key> task;
+  std::atomic<std::uint32_t> failures;
+  std::atomic<std::uint64_t> asked;  ///< the question's number; 0: none. The header's `interrupts` changes afterwards
+
+  std::atomic<std::int64_t> delay_ms;  ///< written by the child; negative: the worker's backoff applies
+  std::atomic<std::uint64_t> answered;
+};
+
 struct alignas(64) shared_child {
   std::atomic<std::uint32_t> state;          ///< child_state; written by the child
   std::atomic<std::uint32_t> retired;        ///< 1: starts no more lines, and ends; written by the worker process
   std::atomic<std::uint32_t> used_up;        ///< 1: the same, since it has taken its last line; written by the child
   std::atomic<std::size_t> refusing_server;  ///< see refusing_server.hpp; written by the child when a line has ended
+  shared_backoff backoff;
 
   [[nodiscard]] bool is_leaving() const noexcept {
     return (retired.load(std::memory_order_relaxed) | used_up.load(std::memory_order_relaxed)) != 0;

@@ -87,6 +87,8 @@ class work {
   [[nodiscard]] virtual std::vector<result_chunk> take_results() = 0;
   /// The failures since the last call.
   [[nodiscard]] virtual std::vector<failed_line> take_failures() = 0;
+  /// Gives a retry after the death of a process the delay of its task's backoff function, if the pool has found one.
+  virtual void apply_backoff(failed_line& /*failure*/) const {}
   /// After the end: the task of all lines that ran, or kSeveralTasks if the lines must be read again to find out.
   [[nodiscard]] virtual task_key ran_task() const noexcept { return kSeveralTasks; }
   /// The running lines, at most `most`, for reports.

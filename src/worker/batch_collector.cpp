@@ -406,16 +406,17 @@ void batch_collector::on_call_ended(const std::shared_ptr<work>& call) {
   const bool is_refused = of_call.reason == kReasonMalformed;
   if (is_refused) of_call.error = "the worker's process could not run it in a call of a batch task";
   for (const collected_job& job : jobs) {
-    if (!job.owner->place_of(job.line).has_ended) charge(job, of_call, jobs.size() > 1 || is_refused);
+    if (!job.owner->place_of(job.line).has_ended) charge(job, *call, of_call, jobs.size() > 1 || is_refused);
   }
 }
 
-void batch_collector::charge(const collected_job& job, const failed_line& of_call, bool has_others) {
+void batch_collector::charge(const collected_job& job, const work& call, const failed_line& of_call, bool has_others) {
   const message& m = job.owner->what().msg;
   line_returner::charged charged =
       c_.returner.charge(m, job.owner->line(job.line), job.line, of_call.reason.c_str(), of_call.error, charging_,
                          max_crashes_of(m.headers, c_.settings.max_crashes), c_.events.wall(), false, has_others);
   charged.failure.started = of_call.started;
+  call.apply_backoff(charged.failure);
   job.owner->end(job.line, charged.who, {0, false, {}, std::move(charged.failure), charged.attempts});
 }
 

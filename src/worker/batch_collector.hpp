@@ -74,7 +74,7 @@ class batch_collector {
   [[nodiscard]] std::string line_of_call(const std::vector<collected_job>& jobs);
   void on_call_ended(const std::shared_ptr<work>& call);
   /// Charges a job whose call has brought no outcome for it.
-  void charge(const collected_job& job, const failed_line& of_call, bool has_others);
+  void charge(const collected_job& job, const work& call, const failed_line& of_call, bool has_others);
 
   tracker_context& c_;
   consumed_queues& queues_;

@@ -159,8 +159,9 @@ def test_an_alias_without_a_meaning_counts_as_no_annotation(module_of, source, w
     assert warning in caplog.text
 
 
-def test_a_lazy_import_that_fails_is_named(module_of, caplog):
-    made = module_of("lazy from missing import Kind\n@app.task\ndef echo(value: Kind): return value")
+@pytest.mark.parametrize("signature", ["(value: Kind)", "(value) -> Kind"])
+def test_a_lazy_import_that_fails_is_named(module_of, signature, caplog):
+    made = module_of(f"lazy from missing import Kind\n@app.task\ndef echo{signature}: return value")
     with Engine(made.app) as engine:
         made.echo.send(1)
         engine.run_until_idle()
@@ -174,16 +175,17 @@ def test_a_lazy_import_that_fails_is_named(module_of, caplog):
     [
         ("*values: *tuple[date, ...]", [str(DAY)], (DAY,), False),
         ("*values: *Rest", [1, DAY], (1, DAY), False),
-        ("*values: *tuple[int, date]", [1, DAY], (1, DAY), True),
+        ("*values: *tuple[int, date]", [1, str(DAY)], (1, DAY), False),
         ("values: tuple[int, *tuple[date, ...]]", [(1, DAY, DAY)], (1, DAY, DAY), True),
-        ("**values: Unpack[Fixed]", [], {}, True),
+        ("**values: Unpack[Fixed]", {"day": str(DAY)}, {"day": DAY}, False),
+        ("**values: Unpack[Open[date]]", {"size": 1, "end": str(DAY)}, {"size": 1, "end": DAY}, False),
     ],
 )
 def test_an_unpacked_annotation_accepts_valid_values(module_of, first_line, case, caplog):
     parameter, sent, wanted, warns = case
     made = module_of(f"{SHARED}\n@app.task\ndef echo[*Rest]({parameter}): return values", first_line)
     with Engine(made.app) as engine:
-        job = made.echo.send(*sent)
+        job = made.echo.send(**sent) if isinstance(sent, dict) else made.echo.send(*sent)
         engine.run_until_idle()
         assert job.result(0) == wanted
     assert ["is unpacked" in each for each in caplog.messages] == [True] * warns

@@ -42,7 +42,7 @@ from leveret._tasks.publishing import connection_of
 from leveret._tasks.registry import AnyApp, registry_of
 from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Task
-from leveret._types.annotations import hints_of, signature_of
+from leveret._types.annotations import hints_of, import_error_of, signature_of
 from leveret._types.arguments import parameters_of, readable_or_any
 from leveret._types.batches import batching_of
 from leveret._types.decoding import mismatch
@@ -314,18 +314,21 @@ class Handler:
         text = text_of(error)
         if policy.rejects(error) or is_final(error):
             return Verdict(REJECTED, text)
-        if policy.backoff is None:
-            return Verdict(FAILED, text)
+        delay = self.backoff_ms(retry_count + 1)
+        return Verdict(FAILED, text) if delay < 0 else Verdict(RETRY_AFTER, text, delay, NextAttempt(asked=False))
+
+    def backoff_ms(self, failures: int) -> int:
+        """Return the delay after this many failures, or -1 if the worker's backoff applies."""
         try:
-            return Verdict(RETRY_AFTER, text, delay_of(policy, retry_count + 1), NextAttempt(asked=False))
+            return -1 if self._policy.backoff is None else delay_of(self._policy, failures)
         except Exception as wrong:  # noqa: BLE001 - the task's own function
             _log.warning(
                 'cannot use the backoff of "%s" after failure %d, so the worker\'s applies: %s; correct the function',
                 self.name,
-                retry_count + 1,
+                failures,
                 headline(wrong),
             )
-            return Verdict(FAILED, text)
+            return -1
 
     def _again(self, asked: RetryAfter) -> Verdict:
         """Return the verdict on a handler that asks for another attempt. Raises as `send` for its arguments."""
@@ -380,8 +383,17 @@ def _types_of(task: Task[..., Any]) -> tuple[Any, Any, str]:
     returns = hints_of(spec.function).get("return", Any) if spec.policy.typed else Any
     result_types = describer_of(returns, result=True)
     if returns is not typing.NoReturn and returns is not typing.Never:
-        readable_or_any(returns, "the result", task.name)
-    return parameters, result_types, json.dumps(_signature(task), ensure_ascii=False)
+        cause = import_error_of(spec.function, "return") if isinstance(returns, str) else None
+        readable_or_any(returns, "the result", task.name, cause)
+    return parameters, result_types, json.dumps(_signature(task) | _backoff_of(spec.policy), ensure_ascii=False)
+
+
+def _backoff_of(policy: Policy) -> dict[str, Any]:
+    """Return what the worker must know of a backoff after the job's process has died."""
+    if callable(policy.backoff):
+        return {"backoff_function": True}
+    names = "backoff_ms", "longest_backoff_ms"
+    return {name: max(1, round(each * 1000)) for name, each in zip(names, policy.backoff or (), strict=False)}
 
 
 def _signature(task: Task[..., Any]) -> dict[str, Any]:
@@ -557,6 +569,10 @@ class Handlers:
 
     def __len__(self) -> int:
         return len(self._handlers)
+
+    def backoff_ms(self, task: str, failures: int) -> int:
+        """As `Handler.backoff_ms`, for a job whose process has died. `bindings/pool_child.cpp` calls it."""
+        return next((self.context.copy().run(each.backoff_ms, failures) for each in self if each.name == task), -1)
 
     @property
     def begin_native(self) -> Callable[..., Any] | None:

@@ -8,6 +8,7 @@ import sys
 import threading
 from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import timedelta
+from functools import partial
 from os import environ, getpid
 from typing import TYPE_CHECKING, Any
 from uuid import NAMESPACE_OID, uuid5
@@ -290,10 +291,11 @@ class Broker:
             "max_crashes": None if task.acks_late else 1,
             "max_retries": MOST_RETRIES if repeats else 0,  # only for crashes
             "reject_on": BaseException if repeats else None,
+            "backoff": partial(_running.backoff_after, task) if repeats and getattr(task, "retry_backoff", 0) else None,
             "middleware": middleware + ([_running.Ends(task)] if _running.Ends.is_needed(task) else []),
         }
         if own.keys() & {"max_retries", "retry_on", "reject_on"}:
-            del settings["reject_on"], settings["max_retries"]
+            del settings["reject_on"], settings["max_retries"], settings["backoff"]
         native.task(name=name, **settings | own)(handler)
 
     def _declare_own(self, native: leveret.App) -> None:

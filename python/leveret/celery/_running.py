@@ -31,6 +31,7 @@ from leveret.celery.exceptions import (
     WorkerLostError,
 )
 from leveret.celery.result import REDELIVERED, EagerResult, ResultBase
+from leveret.celery.utils.time import get_exponential_backoff_interval
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -110,6 +111,12 @@ asked: ContextVar[list[tuple[Retry, Any]] | None] = ContextVar("leveret.celery.a
 def overrides(task: Any, method: str) -> bool:
     """Tell whether a task has a method that is not that of `Task`."""
     return getattr(getattr(task, method), "__module__", None) != "leveret.celery.app.task"
+
+
+def backoff_after(task: Any, failures: int) -> int:
+    """Return the seconds until the next attempt of a task that has `retry_backoff`."""
+    most, jitter = int(getattr(task, "retry_backoff_max", 600)), getattr(task, "retry_jitter", True)
+    return get_exponential_backoff_interval(int(max(1, float(task.retry_backoff))), failures - 1, most, jitter)
 
 
 class _Attempt:
@@ -232,10 +239,18 @@ def apply(task: Any, args: Any, kwargs: Any, options: dict[str, Any]) -> EagerRe
         request = _request(task, options.get("headers") or {}, args=args, kwargs=kwargs, retries=retries, **facts)
         request.delivery_info = way
         attempt = _Attempt(task, request, propagate=throw)
-        end = attempt.run(lambda: task(*args, **kwargs))  # noqa: B023 - it is called immediately
-        if not attempt.retries:
-            break
-        (args, kwargs), retries = attempt.retries[-1][1], retries + 1
+        try:
+            attempt.run(lambda: task(*args, **kwargs))  # noqa: B023 - it is called immediately
+            if not attempt.retries:
+                return _eager_result(task, request, attempt.end, options)
+            (args, kwargs), retries = attempt.retries[-1][1], retries + 1
+        finally:
+            attempt.forget()
+
+
+def _eager_result(task: Any, request: Context, end: End, options: dict[str, Any]) -> EagerResult:
+    """Keep the end of an eager call, and call its callbacks."""
+    app = task.app
     if end.state == states.FAILURE:
         end = end._replace(traceback=ExceptionInfo(end.value).traceback)
     if end.state != states.IGNORED:

@@ -82,6 +82,24 @@ def test_a_task_that_raises_frees_its_variables(app, end):
     assert {each() for each in made} == {None}
 
 
+@pytest.mark.parametrize("end", [each for each in ENDS if each != "soft limit"])
+@pytest.mark.parametrize("propagates", [False, True])
+def test_an_eager_call_that_raises_frees_its_variables(app, end, propagates):
+    made = []
+    app.conf.update(task_always_eager=True, task_eager_propagates=propagates)
+
+    @app.task(bind=True, autoretry_for=(ConnectionError,), max_retries=1)
+    def upload(self):
+        document = Document()
+        made.append(weakref.ref(document))
+        ENDS[end](self)
+
+    app.task(name="other")(lambda: None)
+    with suppress(Exception, SystemExit):
+        upload.delay()
+    assert {each() for each in made} == {None}
+
+
 @pytest.mark.parametrize("timer", ["soft limit", "timeout", "wait_for"])
 @pytest.mark.parametrize("has_steps", [False, True])
 def test_a_coroutine_that_times_out_frees_its_variables(timer, has_steps):

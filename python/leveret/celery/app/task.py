@@ -26,7 +26,6 @@ from leveret.celery._state import current_app, joins_denied, running, setting
 from leveret.celery._values import decoded, encoded, for_each, sendable
 from leveret.celery.canvas import Signature
 from leveret.celery.exceptions import Ignore, MaxRetriesExceededError, OperationalError, Retry
-from leveret.celery.utils.time import get_exponential_backoff_interval
 from leveret.errors import Unsupported
 
 if TYPE_CHECKING:
@@ -192,9 +191,12 @@ class Task(Refusing):
     def apply(self, args: Any = None, kwargs: Any = None, **options: Any) -> EagerResult:
         """Run the task in this thread, with its hooks, signals and retries. With `throw`, raise its exception."""
         result = _running.apply(self, args, kwargs, options)
-        if self.app.conf.task_always_eager and result.successful():
-            self.app.rehearsal.check_result(self, result.result)
-        return result
+        try:
+            if self.app.conf.task_always_eager and result.successful():
+                self.app.rehearsal.check_result(self, result.result)
+            return result
+        finally:
+            del result  # the traceback of its exception would keep this frame in a circle
 
     def AsyncResult(self, task_id: Any, **options: Any) -> Any:  # noqa: N802 - the name is Celery's
         """Return the result of a job by its id."""
@@ -436,10 +438,8 @@ def _retrying(task: Any) -> Callable[..., Any]:
             if _original.is_a(error, Ignore):
                 raise
             options = dict(getattr(task, "retry_kwargs", {}))
-            if factor := float(getattr(task, "retry_backoff", 0) or 0):
-                most, jitter = int(getattr(task, "retry_backoff_max", 600)), getattr(task, "retry_jitter", True)
-                first, retries = int(max(1, factor)), task.request.retries
-                options["countdown"] = get_exponential_backoff_interval(first, retries, most, jitter)
+            if float(getattr(task, "retry_backoff", 0) or 0):
+                options["countdown"] = _running.backoff_after(task, task.request.retries + 1)
             raise task.retry(exc=error, **options)  # noqa: B904 - `retry` raises, with this error as its context
 
     return run
