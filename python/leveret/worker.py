@@ -16,6 +16,7 @@ from leveret._base.durations import seconds
 from leveret._base.former_names import with_former_names
 from leveret._base.greenlets import yielding
 from leveret._jobs.connection import (
+    Connection,
     RunningWorker,
     keep_surroundings,
     notice_fork,
@@ -71,7 +72,7 @@ class WorkerCounts(NamedTuple):
 class _Core:
     """A running worker of the C++ core, with its log. Its tasks cannot change, so another one replaces it."""
 
-    def __init__(self, core: _core.Worker) -> None:
+    def __init__(self, core: _core.Worker, connection: Connection) -> None:
         """Start it."""
         from leveret._handlers.worker_logs import LogPump
 
@@ -81,7 +82,7 @@ class _Core:
         self._retiring: threading.Thread | None = None
         self._log = LogPump(core)
         try:
-            yielding(core.start)
+            connection.open_as_kept(lambda: yielding(core.start))
         except BaseException:
             self._log.stop()
             raise
@@ -246,7 +247,7 @@ class Worker:
             ended_queues=handlers.ended_queues,
             keep_finished=connection_of(self._app).seconds_to_keep(),
         )
-        return _Core(_core.Worker(options, handlers, keep_log=True))
+        return _Core(_core.Worker(options, handlers, keep_log=True), connection_of(self._app))
 
     def _warn_of_earlier_workers(self) -> None:
         """Warn if a cell has created its app again, while a worker of the earlier app takes the same jobs."""

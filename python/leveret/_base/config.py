@@ -12,6 +12,7 @@ import sys
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from leveret._base.durations import seconds_of
+from leveret._base.process_pools import received
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -22,7 +23,7 @@ PROCESS_NUMBER = "LEVERET_PROCESS_NUMBER"
 DEFAULT = "default"
 """The source of values that were not set."""
 _DIRECTORY = "_LEVERET_DIRECTORY"
-"""The variable in which a worker's process tells its directory to the pools that handlers start."""
+"""The variable in which a worker's process tells its directory to a fork server, for the modules that it preloads."""
 _SQLITE = "sqlite:///"
 _FILES = {"cacertfile", "certfile", "keyfile", "passfile", "sslrootcert", "sslcert", "sslkey", "sslcrl", "sslcrldir"}
 """The parameters of URLs whose values are paths."""
@@ -251,7 +252,7 @@ class Surroundings(NamedTuple):
 
 
 def _inherited_directory() -> str:
-    """Return the worker's directory in a process of a handler's pool, which imports the worker's apps again."""
+    """Return the worker's directory in a handler's fork server or pool, which imports the worker's apps again."""
     # `multiprocessing.parent_process()` is still None during those imports.
     marks = ("--multiprocessing-fork", "from multiprocessing.forkserver import main", ".popen_loky_posix")
     if any(mark in each for each in sys.orig_argv for mark in marks):
@@ -272,10 +273,16 @@ class WorkerProcess:
     """Set before the first job."""
 
 
+def kept() -> Surroundings | None:
+    """Return those of the worker, in one of its processes or in the pool of one of its handlers."""
+    passed = received()
+    return WorkerProcess.kept or (Surroundings(*passed) if passed else None)
+
+
 def present() -> Surroundings:
     """Return those that this process keeps, or else those that it has now."""
     try:
-        return WorkerProcess.kept or Surroundings(_INHERITED or os.getcwd(), os.environ)  # noqa: PTH109 - pathlib is slow to import
+        return kept() or Surroundings(_INHERITED or os.getcwd(), os.environ)  # noqa: PTH109 - pathlib is slow to import
     except OSError:
         return Surroundings("", os.environ)
 

@@ -8,13 +8,15 @@ import os
 import threading
 import weakref
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeVar
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeVar, cast
 
 from leveret._base import config
 from leveret._base.blocking import holding
 from leveret._base.config import Surroundings, WorkerProcess, present
 from leveret._base.durations import seconds
 from leveret._base.errors import Closed
+from leveret._base.process_pools import add_path_entry, pass_to_pools, remove_path_entry
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
@@ -150,7 +152,8 @@ class Connection:
 
                 deadline, size, linger = self._publish_deadline, self._batch_bytes, self._linger
                 self._opened = self.absolute_url()
-                client = client_class(self._opened)(
+                connect = partial(
+                    client_class(self._opened),
                     self._opened,
                     self._setting("publish_deadline") if deadline is None else deadline,
                     self._setting("batch_bytes") if size is None else size,
@@ -158,6 +161,7 @@ class Connection:
                     capture=self._capture,
                     keep_finished=self.seconds_to_keep(),
                 )
+                client = self.open_as_kept(connect)
                 self._client = client if self.eager_sends is None else self.eager_sends.around(client)
             return self._client
 
@@ -210,9 +214,23 @@ class Connection:
         directory, variables = self._surroundings()
         return Surroundings(WorkerProcess.directory or directory, variables).absolute(self.broker_url())
 
-    def _surroundings(self) -> Surroundings:
+    def _kept(self) -> Surroundings | None:
         starts = (each for each in _starts.copy().values() if all(each is not other for other in self._earlier_starts))
-        return next((each.surroundings for each in starts), None) or present()
+        return next((each.surroundings for each in starts), None) or config.kept()
+
+    def _surroundings(self) -> Surroundings:
+        return self._kept() or present()
+
+    def open_as_kept(self, connect: Callable[[], T]) -> T:
+        """Call a function that connects, with the signing keys and the variables of logins that a worker has kept."""
+        kept = self._kept()
+        if kept is None or kept is WorkerProcess.kept:  # the core has those
+            return connect()
+        from leveret import _core
+        from leveret._base.greenlets import yielding
+
+        variables = {os.fsencode(name): os.fsencode(value) for name, value in kept.variables.items()}
+        return cast("T", yielding(_core.call_within, os.fsencode(kept.directory), variables, connect))
 
     def _setting(self, name: str) -> Any:
         return config.lookup(name, within=self._surroundings()).value
@@ -321,17 +339,35 @@ class _Start(NamedTuple):
 
 _starts: dict[object, _Start] = {}
 """By `Worker`. They stay after a fork, because a handler may have made it."""
+_starts_locks: dict[int, threading.RLock] = {}
+"""By process id, because the parent's may be held."""
+_OF_CONNECTIONS = (config.PREFIX, "CELERY_", "HOME", "PG", "SSL_CERT_")
+"""How the environment variables begin that connections read."""
 
 
 def keep_surroundings(worker: object) -> None:
     """Let apps connect by the present directory and variables, whatever the handlers of this worker do to them."""
     directory, variables = present()
-    _starts[worker] = _Start(Surroundings(directory, dict(variables)), threading.get_ident())
+    with _starts_locks.setdefault(os.getpid(), threading.RLock()):
+        _starts[worker] = _Start(Surroundings(directory, dict(variables)), threading.get_ident())
+        add_path_entry()
 
 
 def release_surroundings(worker: object) -> None:
     """Undo `keep_surroundings`, if it was called."""
-    _starts.pop(worker, None)
+    with _starts_locks.setdefault(os.getpid(), threading.RLock()):
+        _starts.pop(worker, None)
+        if not _starts and config.kept() is None:
+            remove_path_entry()
+
+
+def _for_pool() -> tuple[str, dict[str, str]] | None:
+    """Return the surroundings of an app that this thread would create, if they are kept."""
+    starts = (each.surroundings for each in _starts.copy().values() if each.thread != threading.get_ident())
+    kept = next(starts, None) or config.kept()
+    if kept is None:
+        return None
+    return kept.directory, {name: value for name, value in kept.variables.items() if name.startswith(_OF_CONNECTIONS)}
 
 
 running_workers: dict[object, RunningWorker] = {}
@@ -381,3 +417,4 @@ def close_all() -> None:
 
 os.register_at_fork(after_in_child=_after_fork_in_child)
 atexit.register(close_all)
+pass_to_pools(_for_pool)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from leveret._base.blocking import is_green
 from leveret._base.config import PROCESS_NUMBER, keep_for_process
+from leveret._base.process_pools import add_path_entry
 from leveret._handlers.observers import flush
 from leveret._jobs.connection import Connection
 from leveret._programs.app_settings import Reporter, SettingsChanged, load_apps
@@ -293,6 +294,7 @@ def _serve(arguments: _Arguments) -> None:
         )
         _tell_facts(child, apps, handlers, url)
         keep_for_process()
+        add_path_entry()
         _record_frames_of_crashes()
         if arguments.child == 0 and not arguments.schedules_to and any(has_schedules(app) for app in apps):
             from leveret._admin.retention import DeletingOldDead

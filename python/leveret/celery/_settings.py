@@ -10,7 +10,7 @@ from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
-from leveret._base.config import KEYS, WorkerProcess, present
+from leveret._base.config import KEYS, kept, present
 from leveret.celery._imports import by_name
 from leveret.celery._noting import doctor_goes_on
 from leveret.celery._refusals import REMEDIES, refusal
@@ -194,7 +194,7 @@ class Settings:
         """Return what the program has set."""
         if self._first_use is not None or type(self._source) is str:
             self.load()
-        variables = WorkerProcess.kept.variables if WorkerProcess.kept else os.environ  # `present` makes a system call
+        variables = found.variables if (found := kept()) else os.environ  # `present` makes a system call
         if name in _VARIABLES and (value := variables.get(_VARIABLES[name])):
             return value
         value = self.changes.get(name, _ABSENT)

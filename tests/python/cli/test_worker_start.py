@@ -119,16 +119,18 @@ def test_a_worker_of_plain_functions_loads_only_what_it_needs(tmp_path, url) -> 
     heavy = {"argparse", "asyncio", "ctypes", "hashlib", "random", "rich", "shutil", "ssl", "subprocess"}
     assert worker & {*heavy, "logging", "msgspec", "traceback"} == set()
     assert child & {*heavy, "click", "leveret._jobs.outcomes"} == set()
-    assert sum(name.startswith("leveret.") for name in worker) <= 53
-    assert sum(name.startswith("leveret.") for name in child) <= 80
+    assert sum(name.startswith("leveret.") for name in worker) <= 54
+    assert sum(name.startswith("leveret.") for name in child) <= 81
 
 
 def test_the_first_process_imports_the_app_alone(tmp_path, url) -> None:
     (tmp_path / "shop.py").write_text(
         "import os, sys\nprint('begins', sys.argv[-1], file=open('steps', 'a'), flush=True)\n"
-        f"import asyncio, leveret\napp = leveret.App()\n{NOTE}"
+        "import asyncio, leveret\napp = leveret.App()\n@app.task\nasync def note(text: str) -> None:\n"
+        "    while open('steps').read().count('ends') < 3: await asyncio.sleep(0.05)\n"
         "print('ends', sys.argv[-1], file=open('steps', 'a'), flush=True)\n"
     )
+    send(url, "hello")  # without a job that waits for them, the burst may end before slow processes have begun
     cli("worker", "shop:app", "--burst", "--processes", "3", "--url", url)
     steps = (tmp_path / "steps").read_text().splitlines()
     assert steps[:2] == ["begins 0", "ends 0"]

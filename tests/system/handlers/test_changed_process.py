@@ -6,6 +6,8 @@ import sys
 from pathlib import Path
 from urllib.parse import urlsplit
 
+import leveret
+import psycopg
 import pytest
 from support.processes import LEVERET, PATIENCE
 
@@ -30,6 +32,11 @@ def in_pool(method: str) -> None:
     import multiprocessing
     with multiprocessing.get_context(method).Pool(1) as pool:
         pool.apply(part)
+
+def in_executor(method: str, *call) -> None:
+    import concurrent.futures, multiprocessing
+    with concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context(method)) as pool:
+        pool.submit(*call).result()
 
 @app.task(max_retries=0)
 def disturb(code: str) -> None:
@@ -113,9 +120,36 @@ def test_a_program_that_a_job_starts_elsewhere_gets_the_workers_url():
     check(code, more=["program"], SITE_URL=RELATIVE)
 
 
+@pytest.mark.parametrize("worker", [WORKER, INSIDE], ids=["command", "inside"])
+def test_a_pool_that_a_job_starts_elsewhere_uses_the_workers_file_and_keys(worker):
+    Path("keys").write_text("first:" + "0123456789abcdef" * 4)
+    code = f"import multiprocessing; {AWAY}; os.environ.clear(); in_pool('spawn'); in_executor('forkserver', part)"
+    check(code, worker, ["pool"] * 2, LEVERET_URL=RELATIVE, LEVERET_SIGNING_KEYS="@keys")
+
+
+@pytest.mark.nightly("starts many processes")
 @pytest.mark.parametrize("method", ["spawn", "forkserver"])
-def test_a_pool_that_a_job_starts_elsewhere_uses_the_workers_file(method):
-    check(f"{AWAY}; in_pool({method!r})", more=["pool"], SITE_URL=RELATIVE)
+def test_the_pool_of_a_pool_uses_the_workers_file(method):
+    preload = "import multiprocessing; multiprocessing.set_forkserver_preload(['leveret.app'])"
+    check(f"{preload}; {AWAY}; in_executor({method!r}, in_pool, 'spawn')", INSIDE, ["pool"], SITE_URL=RELATIVE)
+
+
+def test_a_fork_server_keeps_no_directory_for_the_programs_own_pools():
+    program = f"""
+import multiprocessing, pickle, threading
+from tasks import *
+before = list(sys.path)
+with app.worker():
+    disturb.send("{AWAY}; in_pool('forkserver')").result({PATIENCE})
+    disturb.send("import pickle; assert b'secret' not in pickle.dumps(sys.path)").result({PATIENCE})
+    os.mkdir("../beside"); os.chdir("../beside"); in_pool("forkserver")
+assert sys.path == before
+os.mkdir("../later"); os.chdir("../later")
+later = threading.Thread(target=in_pool, args=["forkserver"]); later.start(); later.join()
+"""
+    Path("checkout/pyproject.toml").unlink()
+    run([sys.executable, "-c", program], SITE_URL=RELATIVE, PGPASSWORD="secret")
+    assert sorted(each.parent.name for each in Path().glob("*/jobs.db")) == ["beside", "later"]
 
 
 def test_the_pool_of_another_program_uses_that_programs_directory():
@@ -131,13 +165,27 @@ def test_jobs_are_signed_with_the_workers_keys():
 
 
 @pytest.mark.each_broker_in_ci
-def test_a_login_uses_the_workers_variables_and_password_file(postgres):
+@pytest.mark.parametrize("worker", [WORKER, INSIDE], ids=["command", "inside"])
+def test_a_login_uses_the_workers_variables_and_password_file(postgres, worker):
     url = urlsplit(postgres.new_url())
     Path("passwords").write_text(f"*:*:*:*:{url.password}")
     Path("passwords").chmod(0o600)
     code = f"{NOWHERE}; os.environ.update(PGDATABASE='reports', PGOPTIONS='-c default_transaction_read_only=on')"
     login = {"PGUSER": url.username, "PGDATABASE": url.path[1:], "PGPASSFILE": "passwords"}
-    check(code, SITE_URL=f"postgresql://{url.hostname}:{url.port}?{url.query}", **login)
+    check(code, worker, SITE_URL=f"postgresql://{url.hostname}:{url.port}?{url.query}", **login)
+
+
+@pytest.mark.each_broker_in_ci
+def test_a_lost_connection_returns_to_the_database_of_its_first_login(postgres, monkeypatch):
+    url = urlsplit(postgres.new_url())
+    monkeypatch.setenv("PGDATABASE", url.path[1:])
+    with leveret.App(f"postgresql://{url.netloc}?{url.query}&application_name=returning") as app:
+        task = app.task(name="add")(lambda: 5)
+        with app.worker(), psycopg.connect(url._replace(query="").geturl()) as admin:
+            monkeypatch.setenv("PGDATABASE", "reports")
+            end = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE application_name = 'returning'"
+            assert admin.execute(end).fetchall()
+            assert task.send().result(PATIENCE) == 5
 
 
 @pytest.mark.nightly("starts many processes")

@@ -38,7 +38,8 @@ std::string setting_of(const address& to, std::string_view keyword, const char* 
   for (auto each = to.settings.rbegin(); each != to.settings.rend(); ++each) {
     if (each->first == keyword && !each->second.empty()) return each->second;
   }
-  const char* const value = kept_variable(variable);
+  const char* value = keyword == "password" ? kept_variable(variable) : nullptr;  // a program may renew it
+  if (value == nullptr) value = to.read_in.variable(variable);
   return value == nullptr ? "" : value;
 }
 
@@ -78,7 +79,7 @@ void add_kept_settings(const address& to, std::vector<std::pair<std::string, std
   for (const login_variable& file : kLoginFiles) {
     const std::string value = setting_of(to, file.keyword, reads_variables ? file.variable : "");
     const bool is_path = value != "system" && value.find(':') == std::string::npos;  // a key may be ENGINE:NAME
-    settings.emplace_back(file.keyword, is_path ? kept_path(value) : value);
+    settings.emplace_back(file.keyword, is_path ? to.read_in.path(value) : value);
   }
 }
 

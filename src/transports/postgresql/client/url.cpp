@@ -176,6 +176,7 @@ address parse_url(std::string_view url) {
   const std::size_t query = start_of_query(url);
   std::string_view rest = url.substr(0, query);
   address out;
+  out.read_in = copy_surroundings("PG");
   out.shown = "postgresql://";
   if (const std::size_t at = rest.rfind('@'); at != std::string_view::npos) {
     std::string_view password = rest.substr(0, at);

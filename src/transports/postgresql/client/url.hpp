@@ -8,6 +8,8 @@
 #include <utility>
 #include <vector>
 
+#include "base/surroundings.hpp"
+
 namespace leveret::core::postgresql {
 
 struct address {
@@ -23,6 +25,8 @@ struct address {
   std::vector<std::pair<std::string, std::string>> settings;
   /// The URL without passwords.
   std::string shown;
+  /// Those in which the URL was read, so that each later login goes to the same database.
+  surroundings read_in;
 };
 
 /// Whether the scheme is `postgresql` or one of its other names, perhaps with a driver as SQLAlchemy writes it
