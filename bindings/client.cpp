@@ -21,9 +21,9 @@
 #include "bindings.hpp"
 #include "client_handle.hpp"
 #include "codec/text_buffer.hpp"
+#include "gates/turns.hpp"
 #include "gil.hpp"
 #include "handlers/limit_key.hpp"
-#include "message/turns.hpp"
 #include "sent_queue.hpp"
 #include "signature.hpp"
 

@@ -1,4 +1,4 @@
-/// Gates for Python: steps, children, and what people see of them. src/message/gates.hpp explains them.
+/// Gates for Python: steps, children, and what people see of them. src/gates/gates.hpp explains them.
 #include <nanobind/stl/optional.h>
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/string_view.h>

@@ -15,8 +15,8 @@
 #include "codec/json_fields.hpp"
 #include "codec/progressed.hpp"
 #include "codec/record_lines.hpp"
+#include "gates/gates.hpp"
 #include "handlers/job_control.hpp"
-#include "message/gates.hpp"
 #include "pools/child.hpp"
 
 namespace leveret::bindings {

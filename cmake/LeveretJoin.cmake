@@ -10,7 +10,7 @@ set(LEVERET_LONG_FOLDERS src/transports/rabbitmq src/transports/sqlite src/trans
 set(LEVERET_COLD_FOLDERS bindings src/entry src/jobs src/net src/transports src/transports/memory src/transports/rabbitmq
   src/transports/postgresql src/transports/sqlite src/transports/stores)
 # Compiled with -O2. The remaining folders get -O3: with -O2 there, a job takes 2% more instructions.
-set(LEVERET_WARM_FOLDERS src/base src/message src/sending src/worker)
+set(LEVERET_WARM_FOLDERS src/base src/gates src/message src/sending src/worker)
 # Compiled without optimization. It runs once, and CLI11's templates are slow to optimize.
 set(LEVERET_STARTUP_SOURCES src/entry/worker_main.cpp)
 # These run for each job, and are compiled separately from the rest of their directory. GCC stops inlining once a file

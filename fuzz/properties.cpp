@@ -10,7 +10,7 @@
 
 #include "codec/codec.hpp"
 #include "codec/foreign.hpp"
-#include "message/gates.hpp"
+#include "gates/gates.hpp"
 #include "settling/redelivery.hpp"
 #include "transports/rabbitmq/amqp/wire.hpp"
 

@@ -120,7 +120,7 @@ class SentMany(NamedTuple):
 
 
 class Holder(NamedTuple):
-    """`permit_holder` of `src/message/gates.hpp`."""
+    """`permit_holder` of `src/gates/gates.hpp`."""
 
     ticket: str
     job: str
@@ -129,7 +129,7 @@ class Holder(NamedTuple):
 
 
 class Gate(NamedTuple):
-    """`gate_info` of `src/message/gates.hpp`."""
+    """`gate_info` of `src/gates/gates.hpp`."""
 
     name: str
     job: str

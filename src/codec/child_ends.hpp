@@ -3,7 +3,7 @@
 
 #include <vector>
 
-#include "message/gates.hpp"
+#include "gates/gates.hpp"
 
 namespace leveret::core {
 

@@ -251,7 +251,7 @@ void add_correlation_to_record(std::string& record, std::string_view correlation
 void add_ended_to_record(std::string& record, std::string_view queue);
 /// Adds how often the job may crash (kHeaderMaxCrashes), as `max_crashes`. Does nothing if the text is empty.
 void add_max_crashes_to_record(std::string& record, std::string_view most);
-/// Adds the gate of the job's turn (message/turns.hpp), as `turn`. Does nothing if it is empty.
+/// Adds the gate of the job's turn (gates/turns.hpp), as `turn`. Does nothing if it is empty.
 void add_turn_to_record(std::string& record, std::string_view gate);
 /// Adds when the job died, as `died`.
 void add_time_to_record(std::string& record, unix_ms died);

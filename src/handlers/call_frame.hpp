@@ -11,9 +11,9 @@
 #include <string_view>
 
 #include "codec/codec.hpp"
+#include "gates/gates.hpp"
 #include "handlers/job_control.hpp"
 #include "handlers/retry.hpp"
-#include "message/gates.hpp"
 
 namespace leveret::core {
 

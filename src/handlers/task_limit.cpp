@@ -8,13 +8,12 @@
 #include "base/text.hpp"
 #include "codec/record_lines.hpp"
 #include "codec/scanner.hpp"
-#include "message/gates.hpp"
+#include "gates/gates.hpp"
 
 namespace leveret::core {
 namespace {
 
 constexpr std::int64_t kMaxPermits = 1'000'000'000;
-constexpr std::string_view kUntilEnd = "\t00\t";
 
 /// NaN unless the value is a number, or a text with one, as which a Decimal is sent.
 double number_of(std::string_view value) {
@@ -39,24 +38,21 @@ task_limit read_limit(std::string_view task, std::string_view object) {
   if (!limit.key.name.empty() && !limit.header.empty()) {
     throw std::invalid_argument("a limit has both a key and a header; give two limits, or leave out one");
   }
-  std::string by = limit.key.name + limit.header;
-  if (!by.empty() && !limit.name.empty()) by = "*";
-  if (!limit.cost.name.empty()) by += " cost=" + (limit.name.empty() ? limit.cost.name : "*");
   limit.until_end = name_in(object, "until") == "end";
   if (limit.until_end && limit.per.count() != 0) {
     throw std::invalid_argument("a rate cannot last until the end of a job; give two limits");
   }
-  const std::string span = limit.until_end ? std::string(kUntilEnd) : '\t' + std::to_string(limit.per.count()) + '\t';
-  limit.gates = "limit " + (limit.name.empty() ? std::string(task) : limit.name) + span + by + '\t';
+  limit.gates =
+      limit_gates(task, {limit.name, limit.per, limit.until_end, limit.key.name + limit.header, limit.cost.name});
   return limit;
 }
 
 }  // namespace
 
 std::string task_limit::gate_of(std::string_view line, bool foreign) const {
-  if (header.empty()) return key.name.empty() ? gates : gates + key.text_of(line, foreign);
+  if (header.empty()) return key.name.empty() ? gates : gate_of_key(gates, key.text_of(line, foreign));
   const std::string_view value = member_of(member_of(line, "headers"), header);
-  return gates + key_text(value.empty() ? "null" : value, key_type::any);
+  return gate_of_key(gates, key_text(value.empty() ? "null" : value, key_type::any));
 }
 
 std::optional<std::uint32_t> task_limit::cost_of(std::string_view line, bool foreign) const {
@@ -75,12 +71,6 @@ std::string task_limit::cost_error(std::string_view line, bool foreign) const {
   }
   return start + (value == "null" ? "missing" : key_text(value, key_type::any)) + "; send a number from 0 to " +
          std::to_string(most);
-}
-
-std::string_view limit_of_gate(std::string_view gate) { return gate.substr(0, gate.rfind('\t') + 1); }
-
-bool lasts_until_end(std::string_view gate) {
-  return gate.substr(std::min(gate.find('\t'), gate.size()), kUntilEnd.size()) == kUntilEnd;
 }
 
 std::vector<task_limit> read_limits(std::string_view task, std::string_view signature) {

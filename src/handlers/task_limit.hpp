@@ -24,10 +24,7 @@ struct task_limit {
   job_value cost;                    ///< how many permits a job needs; without it, one
   std::string header;                ///< instead of `key`
   bool until_end = false;            ///< a job keeps its permit through waits and retries: "until":"end"
-  /// The names of its gates begin with this: `limit NAME⇥PER⇥BY⇥`. NAME is the task's if the limit has none. PER is in
-  /// milliseconds, and `00` with `until_end`: older programs read a number there. BY is empty without a key, `*` for a
-  /// named limit, or else `key` or `header`. With a cost, ` cost=` follows, and its name or `*`.
-  std::string gates;
+  std::string gates;                 ///< its `limit_gates`
 
   /// The gate for a job. It ends with the `key_text`.
   [[nodiscard]] std::string gate_of(std::string_view line, bool foreign) const;
@@ -36,11 +33,6 @@ struct task_limit {
   /// The error of a job that has no `cost_of`.
   [[nodiscard]] std::string cost_error(std::string_view line, bool foreign) const;
 };
-
-/// The `task_limit::gates` of a gate's name.
-[[nodiscard]] std::string_view limit_of_gate(std::string_view gate);
-/// Whether it is the gate of a limit with `until_end`.
-[[nodiscard]] bool lasts_until_end(std::string_view gate);
 
 /// The limits in a signature, in the order in which jobs take them, which is the same for all tasks so that none can
 /// deadlock. Those with `until_end` come first. Throws std::invalid_argument.

@@ -7,7 +7,7 @@
 #include <string_view>
 #include <vector>
 
-#include "message/gates.hpp"
+#include "gates/gates.hpp"
 #include "sending/client.hpp"
 
 namespace leveret::core {

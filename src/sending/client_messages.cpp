@@ -10,10 +10,10 @@
 #include <vector>
 
 #include "codec/id_since.hpp"
+#include "gates/turns.hpp"
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "message/shards.hpp"
-#include "message/turns.hpp"
 #include "sending/client.hpp"
 #include "sending/client_state.hpp"
 

@@ -8,9 +8,9 @@
 #include "codec/caught.hpp"
 #include "codec/codec.hpp"
 #include "codec/id_since.hpp"
+#include "gates/turns.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
-#include "message/turns.hpp"
 #include "sending/client_state.hpp"
 #include "transports/consuming_purge.hpp"
 #include "transports/replayed.hpp"
@@ -109,7 +109,7 @@ bool early_ender::try_to_take_out(const message_search& search) {
       in_order_[own.front()] = {m.id, is_turn_gate(each.until.gate)};
       continue;
     }
-    if (may_wait && permits_of(m) && each.until.gate.rfind("limit ", 0) != 0) {
+    if (may_wait && permits_of(m) && kind_of_gate(each.until.gate) != gate_kind::limit) {
       if (!std::exchange(has_holder, true)) with_holders_.push_back(search);
       continue;
     }
@@ -235,7 +235,7 @@ void early_ender::end_lost_children(const job_places& jobs) {
     if (replies.count(root) == 0 && is_unique_id(root)) times.insert(time_of(root));
   }
   gate_query groups;
-  groups.prefix = ends_gate({});
+  groups.prefix = gates_of_kind(gate_kind::ends);
   if (!times.empty()) groups.after = ends_gate(ids_of_time(*times.begin() - kGroupBeforeChild));
   for (bool more = !times.empty(); more;) {
     const std::vector<gate_info> page = client_.read_gates(groups);

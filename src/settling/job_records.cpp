@@ -8,7 +8,7 @@
 
 #include "codec/codec.hpp"
 #include "codec/shortened.hpp"
-#include "message/gates.hpp"
+#include "gates/gates.hpp"
 #include "message/ids.hpp"
 
 namespace leveret::core {

@@ -27,10 +27,6 @@ result_chunk marker_chunk(const char* kind, const message& m, std::string data) 
   return {marker_name(kind, m), kMarkersAddress, 1, 1, std::move(data)};
 }
 
-std::string parked_gate(const message& m) {
-  return "parked " + std::string(without_shard(base_queue(m.queue))) + "\t" + m.id;
-}
-
 void add_marked(std::unordered_set<std::string_view>& to, std::string_view ids) {
   while (!ids.empty()) {
     const std::size_t end = std::min(ids.find('\n'), ids.size() - 1);

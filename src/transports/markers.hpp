@@ -29,8 +29,6 @@ inline constexpr const char* kHeaderDeadRecord = "x-leveret-dead-record";
 /// Another program may use an id for several messages, and send one message to several queues.
 [[nodiscard]] std::string marker_name(const char* kind, const message& m);
 [[nodiscard]] result_chunk marker_chunk(const char* kind, const message& m, std::string data);
-/// The gate whose entries have the ids of the jobs that were parked from a message without a hand-over.
-[[nodiscard]] std::string parked_gate(const message& m);
 
 /// Adds the ids of a marker, which has one in each line.
 void add_marked(std::unordered_set<std::string_view>& to, std::string_view ids);

@@ -10,10 +10,10 @@
 #include "codec/record_lines.hpp"
 #include "codec/result_lines.hpp"
 #include "codec/scanner.hpp"
+#include "gates/turns.hpp"
 #include "message/crashes.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
-#include "message/turns.hpp"
 
 namespace leveret::core {
 namespace {

@@ -7,7 +7,7 @@
 #include <string>
 #include <string_view>
 
-#include "message/gates.hpp"
+#include "gates/gates.hpp"
 #include "message/message.hpp"
 
 namespace leveret::core {

@@ -4,6 +4,7 @@
 #include <chrono>
 #include <utility>
 
+#include "gates/names.hpp"
 #include "message/queue_names.hpp"
 
 namespace leveret::core {
@@ -15,10 +16,7 @@ constexpr std::size_t kPermitsFreed = 1000;
 /// A rate has a gate for each key that was used within its span, most of them without jobs.
 constexpr std::size_t kUnusedGatesAtOnce = 100;
 
-bool is_rate(const std::string& gate) { return gate[gate.find('\t') + 1] != '0'; }
-
-/// A name behind those of all keys of a gate's limit.
-std::string behind_limit(const std::string& gate) { return gate.substr(0, gate.rfind('\t')) + '\n'; }
+bool is_rate(const std::string& gate) { return read_limit_name(gate).per.count() != 0; }
 
 }  // namespace
 
@@ -44,12 +42,12 @@ void dropped_limits::look_behind(const std::string& name, const std::function<vo
     const auto is_used = [](const gate_info& each) { return each.held > 0; };
     check(*std::find_if(found.begin(), found.end() - 1, is_used), then);
   };
-  broker_.gates()->read_gates({{}, {}, "limit ", name, gates, kPermitsFreed}, on_gate);
+  broker_.gates()->read_gates({{}, {}, gates_of_kind(gate_kind::limit), name, gates, kPermitsFreed}, on_gate);
 }
 
 void dropped_limits::warn_of_rate(const gate_info& gate) {
   named_.insert(behind_limit(gate.gate));
-  const std::string name = gate.gate.substr(0, gate.gate.find('\t')).substr(gate.gate.find(' ') + 1);
+  const std::string name = read_limit_name(gate.gate).name;
   log_.log(LEVERET_WARNING, "former_rate", gate.holders.front().job,
            "jobs wait for a rate that their task does not have here; if it was removed or changed, let them go: "
            "leveret limits release --name " +
@@ -58,7 +56,8 @@ void dropped_limits::warn_of_rate(const gate_info& gate) {
 
 // The limit may be another application's. Only the task of a job with its permit tells.
 void dropped_limits::check(const gate_info& gate, const std::function<void()>& then) {
-  const bool may_hold_up = is_rate(gate.gate) ? named_.count(behind_limit(gate.gate)) == 0 : lasts_until_end(gate.gate);
+  const bool may_hold_up =
+      is_rate(gate.gate) ? named_.count(behind_limit(gate.gate)) == 0 : read_limit_name(gate.gate).until_end;
   if (!may_hold_up || limits_.declares(gate.gate)) return look_behind(behind_limit(gate.gate), then);
   if (gate.holders.empty()) return look_behind(gate.gate, then, kUnusedGatesAtOnce);
   const permit_holder& oldest = gate.holders.front();

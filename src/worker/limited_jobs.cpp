@@ -6,7 +6,7 @@
 #include <string>
 #include <utility>
 
-#include "message/turns.hpp"
+#include "gates/turns.hpp"
 #include "worker/pauses.hpp"
 
 namespace leveret::core {

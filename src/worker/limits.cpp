@@ -5,8 +5,8 @@
 
 #include "codec/caught.hpp"
 #include "codec/foreign.hpp"
+#include "gates/turns.hpp"
 #include "message/queue_names.hpp"
-#include "message/turns.hpp"
 #include "settling/waits.hpp"
 
 namespace leveret::core {

@@ -10,9 +10,9 @@
 #include <string_view>
 #include <vector>
 
+#include "gates/gates.hpp"
 #include "handlers/attempt.hpp"
 #include "handlers/registry.hpp"
-#include "message/gates.hpp"
 #include "settling/settling.hpp"
 #include "worker/task_search.hpp"
 

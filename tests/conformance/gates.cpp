@@ -1,4 +1,4 @@
-// The rules of message/gates.hpp. Each test opens a broker, which takes time, so a test has the rules of one subject.
+// The rules of gates/gates.hpp. Each test opens a broker, which takes time, so a test has the rules of one subject.
 #include "conformance/fixture.hpp"
 #include "conformance/gate_calls.hpp"
 #include "message/claim.hpp"

@@ -85,7 +85,7 @@ class Job(NamedTuple):
 
     @property
     def steps_gate(self) -> str:
-        """Where its steps are, if it has some: `steps_gate` of src/message/gates.hpp."""
+        """Where its steps are, if it has some: `steps_gate` of src/gates/gates.hpp."""
         first = 0 if is_made(self.id) else _fields(self.line).get("first_since", self.since)
         return f"job {self.id} {first}"
 
@@ -232,7 +232,7 @@ class Message(msgspec.Struct, frozen=True):
     holder_gone: bool
     queue: str
     gate: str
-    """Where it is parked: see `src/message/gates.hpp`."""
+    """Where it is parked: see `src/gates/gates.hpp`."""
     gate_key: str
     """The first key of the entries for which it waits there, or its cost at a limit."""
     reply: str = ""

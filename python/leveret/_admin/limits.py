@@ -19,7 +19,7 @@ LIMIT = "limit "
 TURN = "order "
 """The same for the keys of jobs in strict order. Lists show each as a limit of one job until its end."""
 NUMBERS = "numbers "
-"""The same for the gates with the numbers that were set: see `number_keys` in `src/message/gates.hpp`."""
+"""The same for the gates with the numbers that were set: see `number_keys` in `src/gates/gates.hpp`."""
 
 _PAGE = 1000
 _NO_LIMIT = 2**32 - 1

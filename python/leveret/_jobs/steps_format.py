@@ -1,6 +1,6 @@
 """What the gates of a job contain. Handlers write it, and the command line and the dashboard read it.
 
-src/message/gates.hpp lists the gates. That of a job's steps has these entries, whose values are JSON objects:
+src/gates/gates.hpp lists the gates. That of a job's steps has these entries, whose values are JSON objects:
 
 | key | value |
 | --- | --- |

@@ -29,7 +29,7 @@ _SOONEST, _LATEST = 1000, 3_600_000
 
 
 class Wait(NamedTuple):
-    """What a job waits for: `job_wait` of src/message/gates.hpp, as `bindings/handlers.cpp` reads it."""
+    """What a job waits for: `job_wait` of src/gates/gates.hpp, as `bindings/handlers.cpp` reads it."""
 
     steps: str
     gate: str

@@ -5,8 +5,8 @@
 #include <utility>
 
 #include "base/wall_clock.hpp"
+#include "gates/turns.hpp"
 #include "message/queue_names.hpp"
-#include "message/turns.hpp"
 #include "transports/in_place.hpp"
 #include "transports/replayed.hpp"
 #include "transports/stored_jobs.hpp"

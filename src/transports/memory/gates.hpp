@@ -1,4 +1,4 @@
-/// The gates of the memory transport, which are the reference for other stores. message/gates.hpp has the rules. All
+/// The gates of the memory transport, which are the reference for other stores. gates/gates.hpp has the rules. All
 /// functions need the broker's mutex.
 #pragma once
 
@@ -10,7 +10,7 @@
 #include <utility>
 #include <vector>
 
-#include "message/gates.hpp"
+#include "gates/gates.hpp"
 #include "transports/transport.hpp"
 
 namespace leveret::core::memory {

@@ -1,9 +1,9 @@
-/// Parks jobs, and keeps their steps. message/gates.hpp has the rules.
+/// Parks jobs, and keeps their steps. gates/gates.hpp has the rules.
 #pragma once
 
 #include <vector>
 
-#include "message/gates.hpp"
+#include "gates/gates.hpp"
 #include "transports/parts/part.hpp"
 
 namespace leveret::core::parts {

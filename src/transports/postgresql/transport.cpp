@@ -4,8 +4,8 @@
 #include <atomic>
 #include <utility>
 
+#include "gates/turns.hpp"
 #include "message/queue_names.hpp"
-#include "message/turns.hpp"
 #include "transports/postgresql/client/message_rows.hpp"
 #include "transports/postgresql/driver/consumer.hpp"
 #include "transports/postgresql/driver/driver.hpp"

@@ -5,10 +5,10 @@
 #include <utility>
 #include <vector>
 
+#include "gates/turns.hpp"
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
-#include "message/turns.hpp"
 #include "transports/forwarding_transport.hpp"
 #include "transports/with_store/shared_answer.hpp"
 

@@ -128,7 +128,7 @@ def cancelled_children(client: Client, group: Gate) -> Iterator[tuple[str, int]]
 
 
 def _catch_gate(steps: str) -> str:
-    """Do what `catch_gate` of src/message/gates.hpp does."""
+    """Do what `catch_gate` of src/gates/gates.hpp does."""
     return f"catch {steps.removeprefix('job ')}"
 
 

@@ -3,7 +3,7 @@
 
 #include <cstdint>
 
-#include "message/gates.hpp"
+#include "gates/gates.hpp"
 #include "transports/postgresql/client/session.hpp"
 #include "transports/postgresql/client/values.hpp"
 

@@ -3,8 +3,8 @@
 #include <algorithm>
 #include <optional>
 
+#include "gates/turns.hpp"
 #include "message/claim.hpp"
-#include "message/turns.hpp"
 #include "transports/replayed.hpp"
 #include "transports/stored_headers.hpp"
 #include "transports/stored_jobs.hpp"

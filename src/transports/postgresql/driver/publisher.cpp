@@ -5,9 +5,9 @@
 #include <utility>
 
 #include "base/faults.hpp"
+#include "gates/turns.hpp"
 #include "message/claim.hpp"
 #include "message/queue_names.hpp"
-#include "message/turns.hpp"
 #include "transports/postgresql/client/message_rows.hpp"
 
 namespace leveret::core::postgresql {

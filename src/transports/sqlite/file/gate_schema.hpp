@@ -1,4 +1,4 @@
-/// The tables of gates (message/gates.hpp). They are not part of any schema version: the first change of a gate creates
+/// The tables of gates (gates/gates.hpp). They are not part of any schema version: the first change of a gate creates
 /// them, and programs that do not know them take a parked message for a delayed one.
 ///
 ///     gate          by name, by job and owner, and by `expires` (0: never). It counts its entries, permits and waiting

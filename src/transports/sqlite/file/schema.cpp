@@ -4,8 +4,8 @@
 #include <leveret/error.hpp>
 #include <thread>
 
+#include "gates/gates.hpp"
 #include "message/claim.hpp"
-#include "message/gates.hpp"
 #include "transports/sqlite/file/bell.hpp"
 #include "transports/sqlite/file/gate_schema.hpp"
 #include "transports/sqlite/file/migrations.hpp"

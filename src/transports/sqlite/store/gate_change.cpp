@@ -1,4 +1,4 @@
-// The part of gates.hpp that changes gates. message/gates.hpp has the rules.
+// The part of gates.hpp that changes gates. gates/gates.hpp has the rules.
 #include <algorithm>
 #include <set>
 #include <tuple>

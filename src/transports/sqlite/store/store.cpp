@@ -7,8 +7,8 @@
 
 #include "base/faults.hpp"
 #include "base/system.hpp"
+#include "gates/turns.hpp"
 #include "message/queue_names.hpp"
-#include "message/turns.hpp"
 #include "transports/sqlite/file/schema.hpp"
 #include "transports/stored_headers.hpp"
 #include "transports/stored_jobs.hpp"

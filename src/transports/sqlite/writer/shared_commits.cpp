@@ -1,6 +1,6 @@
 #include "transports/sqlite/writer/shared_commits.hpp"
 
-#include "message/turns.hpp"
+#include "gates/turns.hpp"
 
 namespace leveret::core::sqlite {
 

@@ -5,22 +5,13 @@
 /// it. The turn is the first gate in kHeaderPermit, and each later message of the job takes it along.
 #pragma once
 
+#include <optional>
 #include <string>
-#include <string_view>
 
-#include "message/gates.hpp"
+#include "gates/gates.hpp"
 #include "message/queue_names.hpp"
 
 namespace leveret::core {
-
-/// The rest of the name is that of a limit of one job until its end. Older workers would lift a gate named `limit …`.
-inline constexpr std::string_view kTurnGate = "order ";
-
-/// `queue` is a `strict_queue`, and `key` a `key_text`.
-[[nodiscard]] inline std::string turn_gate(const std::string& queue, const std::string& key) {
-  return std::string(kTurnGate) + queue + "\t00\t*\t" + key;
-}
-[[nodiscard]] inline bool is_turn_gate(std::string_view gate) { return gate.substr(0, kTurnGate.size()) == kTurnGate; }
 
 /// The gate of the turn that a message has or waits for. Empty if its job is not in strict order.
 [[nodiscard]] inline std::string turn_of(const message& m) {

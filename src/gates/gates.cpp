@@ -1,4 +1,4 @@
-#include "message/gates.hpp"
+#include "gates/gates.hpp"
 
 #include <algorithm>
 #include <charconv>
@@ -7,18 +7,6 @@
 
 namespace leveret::core {
 namespace {
-
-constexpr std::string_view kStepsGate = "job ";
-constexpr std::string_view kEndsGate = "ends ";
-constexpr std::string_view kLimitGate = "limit ";
-constexpr std::string_view kNumbersGate = "numbers ";
-constexpr std::string_view kGroupReply = "gate:";
-
-std::string with_prefix(std::string_view prefix, std::string_view rest) { return std::string(prefix).append(rest); }
-
-bool has_prefix(std::string_view text, std::string_view prefix) noexcept {
-  return text.substr(0, prefix.size()) == prefix;
-}
 
 std::string_view take_field(std::string_view& text, char separator) {
   const std::string_view field = text.substr(0, text.find(separator));
@@ -51,33 +39,14 @@ std::array<job_priority, 3> permit_order::now() const {
   return all;
 }
 
-number_keys::number_keys(std::string_view limit_gate) {
-  if (!has_prefix(limit_gate, kLimitGate)) return;
-  limit_gate.remove_prefix(kLimitGate.size());
-  const std::size_t key = limit_gate.rfind('\t') + 1;
-  gate = with_prefix(kNumbersGate, limit_gate.substr(0, key));
-  keys = {with_prefix("=", limit_gate.substr(key)), "*"};
-}
+number_keys::number_keys(std::string_view limit_gate)
+    : gate(numbers_gate(limit_gate)), keys{"=" + std::string(key_of_gate(limit_gate)), "*"} {}
 
-bool is_numbers_gate(std::string_view gate) noexcept { return has_prefix(gate, kNumbersGate); }
-
-std::string steps_gate(std::string_view job, unix_ms first_since) {
-  return with_prefix(kStepsGate, job) + ' ' + std::to_string(first_since);
-}
-
-std::optional<unix_ms> first_since_of_gate(std::string_view gate) {
-  unix_ms since = 0;
-  if (!has_prefix(gate, kStepsGate) || !read_whole(gate.substr(gate.rfind(' ') + 1), since)) return std::nullopt;
-  return since;
-}
-
-std::string catch_gate(std::string_view steps) {
-  return with_prefix("catch ", steps.substr(std::min(kStepsGate.size(), steps.size())));
-}
+bool is_numbers_gate(std::string_view gate) noexcept { return kind_of_gate(gate) == gate_kind::numbers; }
 
 void add_longest_wait(std::vector<gate_info>& limits, std::string_view gate, unix_ms since) {
   if (since == 0) return;
-  const std::string_view limit = gate.substr(0, gate.find('\t') + 1);
+  const std::string_view limit = gates_named_like(gate);
   if (limits.empty() || limits.back().gate != limit) limits.emplace_back().gate = limit;
   unix_ms& oldest = limits.back().waiting_since;
   if (oldest == 0 || since < oldest) oldest = since;
@@ -97,22 +66,6 @@ std::map<std::string, job_gates> last_gates(const std::vector<gate_info>& gates)
   }
   return last;
 }
-
-std::string told_gate(std::string_view job) { return with_prefix("told ", job); }
-
-std::string sent_gate(std::string_view group) { return with_prefix("sent ", group); }
-
-std::string ends_gate(std::string_view group) { return with_prefix(kEndsGate, group); }
-
-std::string_view group_of_gate(std::string_view gate) {
-  return has_prefix(gate, kEndsGate) ? gate.substr(kEndsGate.size()) : std::string_view();
-}
-
-std::string reply_of_group(std::string_view group) { return with_prefix(kGroupReply, group); }
-
-bool is_group_reply(std::string_view reply) noexcept { return has_prefix(reply, kGroupReply); }
-
-std::string gate_of_reply(std::string_view reply) { return ends_gate(reply.substr(kGroupReply.size())); }
 
 std::string sent_text(const sent_children& sent) {
   return sent.root + ' ' + std::to_string(sent.jobs) + ' ' + sent.queue + ' ' + sent.task;

@@ -3,18 +3,6 @@
 /// A gate has a name, *entries* (values by key), *permits*, and *parked* messages. A parked message is a delayed
 /// message that can leave early: the change that it waits for makes it due. Nothing else of it changes, so it keeps its
 /// signature, and it joins the end of its queue. Messages that leave together keep the order in which they were parked.
-///
-/// | gate | entries | parked there |
-/// | --- | --- | --- |
-/// | `job ID SINCE` | the steps of a job | the job while it sleeps |
-/// | `catch ID SINCE` | none: the job catches its cancellation. Sealed once its undo has begun | |
-/// | `told ID` | what `tell` has sent to jobs with this id | a job that waits for it |
-/// | `sent GROUP` | a group of children: see `sent_children` | |
-/// | `ends GROUP` | how each of them ended, by its id | their parent |
-/// | `limit NAME⇥PER⇥BY⇥KEY` | | jobs that wait for a permit |
-/// | `numbers NAME⇥PER⇥BY⇥` | what `set_limit` has set: see `number_keys` | |
-/// | `order QUEUE⇥00⇥*⇥KEY` | | jobs in strict order that wait for their turn (turns.hpp) |
-/// | `parked QUEUE⇥MESSAGE` | next to RabbitMQ: the jobs that have left that message for a gate | |
 #pragma once
 
 #include <array>
@@ -26,6 +14,7 @@
 #include <string_view>
 #include <vector>
 
+#include "gates/names.hpp"
 #include "message/message.hpp"
 #include "message/queue_names.hpp"
 
@@ -46,18 +35,6 @@ inline constexpr std::chrono::milliseconds kStagedStay = std::chrono::hours(24);
 /// As `most` of a limit: all jobs may run.
 inline constexpr std::uint32_t kNoLimit = UINT32_MAX;
 
-/// `first_since` tells apart jobs that have the same id one after another: see codec/id_since.hpp.
-[[nodiscard]] std::string steps_gate(std::string_view job, unix_ms first_since);
-/// The `first_since` in the name of such a gate. Nullopt for other gates.
-[[nodiscard]] std::optional<unix_ms> first_since_of_gate(std::string_view gate);
-/// The gate that belongs to this `steps_gate` if its job catches its cancellation.
-[[nodiscard]] std::string catch_gate(std::string_view steps);
-[[nodiscard]] std::string told_gate(std::string_view job);
-[[nodiscard]] std::string sent_gate(std::string_view group);
-[[nodiscard]] std::string ends_gate(std::string_view group);
-/// The group of an `ends_gate`. Empty for other gates.
-[[nodiscard]] std::string_view group_of_gate(std::string_view gate);
-
 /// Where a number may be set for the gate of a limit: at the key `=KEY`, or else at `*`. The value is its digits.
 /// Stores use it instead of the gate's `most`, unless that is kNoLimit. `gate` is empty for other gates than those of
 /// limits.
@@ -68,12 +45,6 @@ struct number_keys {
 };
 /// Its entries are `failed`, so that they can be replaced. An empty value removes an entry, and the gate with the last.
 [[nodiscard]] bool is_numbers_gate(std::string_view gate) noexcept;
-
-/// The reply address of children. Wherever a transport stores a result for it, it also puts the entries of
-/// `ends_of_children` (codec/child_ends.hpp), in the same transaction.
-[[nodiscard]] std::string reply_of_group(std::string_view group);
-[[nodiscard]] bool is_group_reply(std::string_view reply) noexcept;
-[[nodiscard]] std::string gate_of_reply(std::string_view reply);
 
 /// The value of an entry of a `sent_gate`: one message of children. The keys are in the order of the children.
 struct sent_children {

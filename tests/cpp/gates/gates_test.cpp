@@ -1,5 +1,5 @@
 // The names of gates, and the texts that are stored in them and in headers.
-#include "message/gates.hpp"
+#include "gates/gates.hpp"
 
 #include <gtest/gtest.h>
 
