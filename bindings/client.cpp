@@ -195,7 +195,10 @@ nb::dict message_to_python(const core::browsed_message& entry) {
   one["headers"] = headers;
   one["queue"] = lossy_text(entry.msg.queue);
   one["gate"] = lossy_text(entry.until.gate);
-  one["gate_key"] = lossy_text(entry.until.from);
+  const core::signal_wait* const keys = entry.until.signal();
+  const core::permit_wait* const permit = entry.until.permit();
+  one["gate_key"] = lossy_text(keys == nullptr ? std::string() : keys->from);
+  one["cost"] = permit == nullptr ? 1 : permit->cost;
   one["reply"] = lossy_text(entry.msg.reply);
   one["jobs_before"] = entry.jobs_before;
   one["cost_before"] = entry.cost_before;

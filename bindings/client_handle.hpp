@@ -160,6 +160,7 @@ void init_transaction(nb::module_& m, nb::class_<client_handle>& client);
 void init_send_many(nb::class_<client_handle>& client);
 /// The same for gates.
 void init_gates(nb::module_& m, nb::class_<client_handle>& client);
+void init_gate_names(nb::module_& m);
 /// The same for ending jobs by hand.
 void init_ending(nb::module_& m, nb::class_<client_handle>& client);
 

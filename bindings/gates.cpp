@@ -1,4 +1,4 @@
-/// Gates for Python: steps, children, and what people see of them. src/gates/gates.hpp explains them.
+/// Gates for Python: steps, children, and what people see of them. src/gates/names.hpp explains them.
 #include <nanobind/stl/optional.h>
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/string_view.h>
@@ -18,6 +18,7 @@
 #include "bindings.hpp"
 #include "client_handle.hpp"
 #include "encode.hpp"
+#include "gates/stored_form.hpp"
 #include "gil.hpp"
 #include "handlers/limit_key.hpp"
 #include "sending/children.hpp"
@@ -52,7 +53,7 @@ nb::list read_gates(const client_handle& self, std::vector<std::string> names, s
     }
     out.append(struct_class("Gate")(lossy_text(g.gate), lossy_text(g.job), lossy_text(g.owner), g.entries, g.failed,
                                     g.sealed, g.most, g.held, g.waiting, held, g.waiting_since, g.running, g.planned,
-                                    g.planned_since));
+                                    g.planned_since, g.children));
   }
   return out;
 }
@@ -68,6 +69,25 @@ tuple_of<list_of<tuple_of<nb::str, nb::bytes, bool, int>>, bool> read_entries(co
     entries.append(nb::make_tuple(lossy_text(e.key), bytes_of(e.value), e.failed, e.time));
   }
   return nb::make_tuple(entries, page.more);
+}
+
+using limit_key = std::optional<std::string>;
+
+std::tuple<std::vector<std::tuple<limit_key, std::uint32_t>>, bool> read_numbers(const client_handle& self,
+                                                                                 const std::string& limit,
+                                                                                 const std::vector<limit_key>& keys,
+                                                                                 const limit_key& first,
+                                                                                 std::size_t size) {
+  core::entry_query query{core::numbers_gate(limit), {}, keys.empty() ? core::stored_number_key(first) : "", size};
+  if (query.gate.empty()) return {};
+  for (const limit_key& key : keys) query.keys.push_back(core::stored_number_key(key));
+  const core::entry_page page = without_gil(self, [&](core::client& c) { return c.read_entries(query); });
+  std::vector<std::tuple<limit_key, std::uint32_t>> numbers;
+  for (const core::gate_entry& entry : page.entries) {
+    const core::set_limit number = core::read_set_limit(entry);
+    numbers.emplace_back(number.key, number.most.value_or(0));
+  }
+  return {std::move(numbers), page.more};
 }
 
 void change(const client_handle& self, const core::gate_changes& changes) {
@@ -125,6 +145,7 @@ class children_handle {
 }  // namespace
 
 void init_gates(nb::module_& m, nb::class_<client_handle>& client) {
+  init_gate_names(m);
   using names = std::vector<std::string>;
   client
       .def("keep_entry", &keep_entry, nb::arg("gate"), nb::arg("job"), nb::arg("key"), nb::arg("value"),
@@ -176,25 +197,28 @@ void init_gates(nb::module_& m, nb::class_<client_handle>& client) {
           "return_permit",
           [](const client_handle& self, const std::string& gate, const std::string& ticket) {
             core::gate_changes changes;
-            changes.returned.push_back({gate, ticket});
+            changes.permit_changes.emplace_back(core::release_permit{gate, ticket});
             change(self, changes);
           },
           nb::arg("gate"), nb::arg("ticket"), "Takes a permit from its holder.")
       .def(
           "keep_number",
-          [](const client_handle& self, const std::string& gate, const std::string& key, const std::string& digits) {
-            constexpr std::chrono::hours kForever(24 * 366 * 150);
+          [](const client_handle& self, const std::string& limit, const limit_key& key,
+             std::optional<std::uint32_t> most) {
             core::gate_changes changes;
-            changes.kept.push_back({gate, "numbers", {}, kForever});  // with a job, no program takes it for a limit's
-            changes.entries.push_back({gate, key, digits, true});
+            changes.numbers.push_back({limit, key, most});
             change(self, changes);
           },
-          nb::arg("gate"), nb::arg("key"), nb::arg("digits"), "Sets the number of a limit, or removes it.")
+          nb::arg("limit"), nb::arg("key").none(), nb::arg("most").none(), "Sets the number of a limit, or removes it.")
+      .def("read_numbers", &read_numbers, nb::arg("limit"), nb::arg("keys"), nb::arg("first").none() = nb::none(),
+           nb::arg("page") = 1000,
+           "Returns (key, number) of what was set for these keys of a limit, or for those from `first` on, and whether "
+           "there are more. The key None stands for all keys, and comes first.")
       .def(
           "apply_numbers",
           [](const client_handle& self, const names& gates) {
             core::gate_changes changes;
-            for (const std::string& gate : gates) changes.returned.push_back({gate, {}});
+            for (const std::string& gate : gates) changes.permit_changes.emplace_back(core::plan_again{gate});
             change(self, changes);
           },
           nb::arg("gates"), "Lets out the jobs that may leave these gates of a limit, whose number has changed.")

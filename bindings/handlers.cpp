@@ -182,9 +182,13 @@ core::next_attempt next_of(nb::handle said) {
     core::job_wait& wait = next.wait.emplace();
     read_field(given, "steps", wait.steps);
     read_field(given, "gate", wait.until.gate);
-    read_field(given, "entries", wait.until.entries);
-    read_field(given, "first", wait.until.from);
-    read_field(given, "behind", wait.until.to);
+    core::children_wait children;
+    core::signal_wait keys;
+    read_field(given, "entries", children.count);
+    read_field(given, "first", keys.from);
+    read_field(given, "behind", keys.to);
+    if (children.count > 0) wait.until.what = children;
+    if (!keys.to.empty()) wait.until.what = std::move(keys);
     read_field(given, "due", wait.due);
   }
   if (const nb::object given = said.attr("arguments"); !given.is_none()) {

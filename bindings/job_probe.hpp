@@ -15,7 +15,7 @@
 #include "codec/json_fields.hpp"
 #include "codec/progressed.hpp"
 #include "codec/record_lines.hpp"
-#include "gates/gates.hpp"
+#include "gates/commands.hpp"
 #include "handlers/job_control.hpp"
 #include "pools/child.hpp"
 

@@ -10,7 +10,8 @@
 
 #include "codec/codec.hpp"
 #include "codec/foreign.hpp"
-#include "gates/gates.hpp"
+#include "gates/headers.hpp"
+#include "gates/names.hpp"
 #include "settling/redelivery.hpp"
 #include "transports/rabbitmq/amqp/wire.hpp"
 
@@ -81,6 +82,8 @@ extern "C" int LLVMFuzzerTestOneInput(const unsigned char* data, std::size_t siz
     message permitted;
     permitted.headers = {{kHeaderPermit, h.value}};
     if (const auto held = permits_of(permitted)) check(!held->gates.empty());
+    check(gate_of_key(limit_of_gate(h.value), key_of_gate(h.value)) == h.value);
+    check(read_limit_name(h.value).name.size() <= h.value.size());
   }
   for (const header& h : read.headers) (void)number_header(read, h.name);
 

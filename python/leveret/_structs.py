@@ -120,7 +120,7 @@ class SentMany(NamedTuple):
 
 
 class Holder(NamedTuple):
-    """`permit_holder` of `src/gates/gates.hpp`."""
+    """`permit_holder` of `src/gates/queries.hpp`."""
 
     ticket: str
     job: str
@@ -129,7 +129,7 @@ class Holder(NamedTuple):
 
 
 class Gate(NamedTuple):
-    """`gate_info` of `src/gates/gates.hpp`."""
+    """`gate_info` of `src/gates/queries.hpp`."""
 
     name: str
     job: str
@@ -137,7 +137,7 @@ class Gate(NamedTuple):
     entries: int
     failed: int
     sealed: bool
-    most: int
+    most: int = 0
     held: int = 0
     waiting: int = 0
     holders: Sequence[Holder] = ()
@@ -145,6 +145,7 @@ class Gate(NamedTuple):
     running: int = 0
     planned: int = 0
     planned_since: int = 0
+    children: int = 0
 
 
 class Server(NamedTuple):
@@ -234,6 +235,7 @@ class BrowsedMessage(TypedDict):
     reply: str
     gate: str
     gate_key: str
+    cost: int
     jobs: int
     due: int
     headers: dict[str, str]

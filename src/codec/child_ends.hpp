@@ -3,7 +3,7 @@
 
 #include <vector>
 
-#include "gates/gates.hpp"
+#include "gates/commands.hpp"
 
 namespace leveret::core {
 

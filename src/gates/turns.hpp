@@ -8,7 +8,7 @@
 #include <optional>
 #include <string>
 
-#include "gates/gates.hpp"
+#include "gates/commands.hpp"
 #include "message/queue_names.hpp"
 
 namespace leveret::core {

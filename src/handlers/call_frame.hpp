@@ -11,7 +11,7 @@
 #include <string_view>
 
 #include "codec/codec.hpp"
-#include "gates/gates.hpp"
+#include "gates/commands.hpp"
 #include "handlers/job_control.hpp"
 #include "handlers/retry.hpp"
 

@@ -8,7 +8,7 @@
 #include "base/text.hpp"
 #include "codec/record_lines.hpp"
 #include "codec/scanner.hpp"
-#include "gates/gates.hpp"
+#include "gates/commands.hpp"
 
 namespace leveret::core {
 namespace {

@@ -7,6 +7,7 @@
 #include <cstring>
 
 #include "base/system.hpp"
+#include "gates/stored_form.hpp"
 
 namespace leveret::core {
 namespace {
@@ -73,8 +74,9 @@ void outcome_writer::failure(packed_line line, const job_identity& who, const fa
   }
   if (failed.fate == line_fate::parked) {
     const job_wait& wait = failed.wait;
-    for (const std::string* each : {&wait.steps, &wait.until.gate, &wait.until.from, &wait.until.to}) text(*each);
-    number(wait.until.entries);
+    const stored_wait until = stored_form(wait.until);
+    for (const std::string* each : {&wait.steps, &wait.until.gate, &until.from, &until.to}) text(*each);
+    number(until.entries);
     number(wait.due);
   }
   send();
@@ -277,8 +279,11 @@ bool outcome_reader::parse(std::string_view event, outcome_event& out, child_des
   out.failure.holds.resize(std::min<std::size_t>(f.number<std::uint32_t>(), event.size()));
   for (rate_hold& hold : out.failure.holds) hold = {std::string(f.text()), f.number<unix_ms>()};
   job_wait& wait = out.failure.wait;  // empty unless the job is parked
-  for (std::string* each : {&wait.steps, &wait.until.gate, &wait.until.from, &wait.until.to}) *each = f.text();
-  wait.until.entries = f.number<std::uint64_t>();
+  std::string gate;
+  stored_wait until;
+  for (std::string* each : {&wait.steps, &gate, &until.from, &until.to}) *each = f.text();
+  until.entries = f.number<std::uint64_t>();
+  wait.until = read_wait(std::move(gate), std::move(until), false);
   wait.due = f.number<unix_ms>();
   return true;
 }

@@ -3,6 +3,7 @@
 #include <tuple>
 #include <utility>
 
+#include "gates/stored_form.hpp"
 #include "sending/client_state.hpp"
 
 namespace leveret::core {

@@ -7,7 +7,7 @@
 #include <string_view>
 #include <vector>
 
-#include "gates/gates.hpp"
+#include "gates/commands.hpp"
 #include "sending/client.hpp"
 
 namespace leveret::core {

@@ -7,6 +7,7 @@
 #include <utility>
 #include <vector>
 
+#include "gates/stored_form.hpp"
 #include "sending/client.hpp"
 #include "sending/client_state.hpp"
 
@@ -43,7 +44,7 @@ std::vector<std::string> open_groups(const std::vector<gate_info>& gates, bool w
     const auto of_job = last.find(each.job);
     if (of_job == last.end() || of_job->second.steps != each.owner || of_job->second.has_returned) continue;
     if (of_job->second.undoes && !with_undos) continue;
-    if (!group_of_gate(each.gate).empty() && each.entries - each.failed < each.most) open.push_back(each.gate);
+    if (each.entries - each.failed < each.children) open.push_back(each.gate);
   }
   return open;
 }

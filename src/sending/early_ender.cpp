@@ -8,6 +8,7 @@
 #include "codec/caught.hpp"
 #include "codec/codec.hpp"
 #include "codec/id_since.hpp"
+#include "gates/stored_form.hpp"
 #include "gates/turns.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
@@ -244,7 +245,7 @@ void early_ender::end_lost_children(const job_places& jobs) {
       const std::string_view group = group_of_gate(gate.gate);
       groups.after = gate.gate;
       more = more && time_of(group) <= *times.rbegin();
-      if (time_of(group) > *times.rbegin() || gate.entries >= gate.most) continue;
+      if (time_of(group) > *times.rbegin() || gate.entries >= gate.children) continue;
       for (const gate_entry& entry : client_.read_entries({sent_gate(group), {}, {}, SIZE_MAX}).entries) {
         const std::string root = read_sent(entry.value).value_or(sent_children{}).root;
         if (jobs.count(root) != 0) replies[root] = reply_of_group(group);

@@ -8,7 +8,7 @@
 
 #include "codec/codec.hpp"
 #include "codec/shortened.hpp"
-#include "gates/gates.hpp"
+#include "gates/commands.hpp"
 #include "message/ids.hpp"
 
 namespace leveret::core {

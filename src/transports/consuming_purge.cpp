@@ -81,7 +81,7 @@ class consuming_purge : public std::enable_shared_from_this<consuming_purge> {
     gate_changes& gates = s.changed_gates();
     gates.finished = std::move(end.finished);
     if (!held) return;
-    for (const std::string& gate : held->gates) gates.returned.push_back({gate, held->ticket});
+    for (const std::string& gate : held->gates) gates.permit_changes.emplace_back(release_permit{gate, held->ticket});
   }
 
   void acknowledge(const std::vector<settlement>& batch) {

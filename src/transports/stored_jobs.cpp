@@ -144,7 +144,7 @@ parked_message waiting_for_turn(const message& m) {
   std::string_view data = m.data.view();
   const std::string_view line = json::take_line(data);
   const std::string id = json::text_of(member_of(line, "id"));
-  return {m, id.empty() ? make_job_id(m.id, 1) : id, cancellable_since(line), {turn_of(m)}, m.id, 1};
+  return {m, id.empty() ? make_job_id(m.id, 1) : id, cancellable_since(line), {turn_of(m), permit_wait{}}, {m.id, 1}};
 }
 
 }  // namespace leveret::core

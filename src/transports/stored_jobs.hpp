@@ -7,7 +7,7 @@
 #include <string>
 #include <string_view>
 
-#include "gates/gates.hpp"
+#include "gates/commands.hpp"
 #include "message/message.hpp"
 
 namespace leveret::core {

@@ -74,7 +74,8 @@ void dropped_limits::check(const gate_info& gate, const std::function<void()>& t
       return look_behind(behind_limit(gate.gate), then);
     }
     gate_changes lifted;
-    for (const permit_holder& each : gate.holders) lifted.returned.push_back({gate.gate, each.ticket, kNoLimit});
+    for (const permit_holder& each : gate.holders)
+      lifted.permit_changes.emplace_back(release_permit{gate.gate, each.ticket, kNoLimit});
     broker_.gates()->change_gates(std::move(lifted),
                                   [this, name = gate.gate, then](const auto&...) { look_behind(name, then); });
   };

@@ -18,10 +18,10 @@ constexpr std::chrono::milliseconds kReportStartsEvery{10};
 /// its own, and the settlements of running jobs wait behind these.
 constexpr std::size_t kMaxParking = 2'000;
 
-bool rests(const returned_permit& permit) { return permit.rest.count() > 0; }
+bool rests(const release_permit& permit) { return permit.rest.count() > 0; }
 
 /// Whether this worker has the permit's limit or the job's task, so that jobs which it can run may wait for the permit.
-bool is_wanted(const returned_permit& permit) { return permit.most != 0; }
+bool is_wanted(const release_permit& permit) { return permit.most != 0; }
 
 /// Takes the permits of limits from a job that no running worker is known to accept. It would keep them for minutes.
 void give_up_limits(message& m) {
@@ -41,7 +41,7 @@ std::optional<std::vector<std::string>> passed_on(const settlement& s, const std
   for (std::size_t i = 0; s.gates && i < s.gates->parked.size(); ++i) {
     std::optional<permits> held = permits_of(s.gates->parked[i].msg);
     if (!held || held->ticket != ticket) continue;
-    if (!s.gates->parked[i].ticket.empty()) held->gates.pop_back();  // it waits for that one
+    if (s.gates->parked[i].until.permit() != nullptr) held->gates.pop_back();  // it waits for that one
     return std::move(held->gates);
   }
   return std::nullopt;
@@ -72,9 +72,9 @@ maybe_failure limited_jobs::unsupported() const {
 void limited_jobs::note_permits(const delivery& d) {
   const std::optional<permits> held = permits_of(d.msg);
   if (!held) return;
-  std::vector<returned_permit>& returns = (permits_[d.token] = limits_.returns_of(d, *held, c_.returner)).all;
+  std::vector<release_permit>& returns = (permits_[d.token] = limits_.returns_of(d, *held, c_.returner)).all;
   if (std::none_of(returns.begin(), returns.end(), rests)) return;
-  for (returned_permit& permit : returns) {
+  for (release_permit& permit : returns) {
     if (rests(permit)) permit.rest += c_.settings.longer_rest;
   }
   if (unreported_.empty()) c_.events.after(kReportStartsEvery, [this] { report_starts(); });
@@ -93,12 +93,12 @@ void limited_jobs::report_starts() {
     if (!taken) {
       waiting.emplace_back(token, !running->second.running->running_lines(1).empty());
     } else {
-      std::copy_if(held->second.all.begin(), held->second.all.end(), std::back_inserter(started.returned), rests);
+      std::copy_if(held->second.all.begin(), held->second.all.end(), std::back_inserter(started.permit_changes), rests);
     }
   }
   unreported_ = std::move(waiting);
   if (!unreported_.empty()) c_.events.after(kReportStartsEvery, [this] { report_starts(); });
-  if (!started.returned.empty() && c_.broker.gates() != nullptr) {
+  if (!started.permit_changes.empty() && c_.broker.gates() != nullptr) {
     c_.broker.gates()->change_gates(std::move(started), [](const gate_answer&, const maybe_failure&) {});
   }
 }
@@ -116,15 +116,19 @@ void limited_jobs::return_permits(planned& plan) {
   if (passed && (passed->empty() || !is_turn_gate(passed->front()))) return;
   message* const next = passed || lasting.gates.empty() ? nullptr : next_message(plan);
   if (next != nullptr) next->headers.push_back({kHeaderPermit, permits_text(lasting)});
-  for (returned_permit permit : held->second.all) {
+  for (release_permit permit : held->second.all) {
     if (passed ? std::count(passed->begin(), passed->end(), permit.gate) > 0
                : next != nullptr && is_turn_gate(permit.gate))
       continue;
     const bool stays = next != nullptr && std::count(lasting.gates.begin(), lasting.gates.end(), permit.gate) > 0;
-    if (stays) permit.ticket.clear();  // its gate still learns the number of permits
     if (!plan.began) permit.rest = {};
     note_rest(permit.rest - c_.settings.longer_rest);
-    plan.what.changed_gates().returned.push_back(std::move(permit));
+    std::vector<permit_change>& changes = plan.what.changed_gates().permit_changes;
+    if (stays) {
+      changes.emplace_back(declare_limit{permit.gate, permit.most});
+    } else {
+      changes.emplace_back(std::move(permit));
+    }
   }
 }
 
@@ -155,7 +159,7 @@ void limited_jobs::share_holds(planned& plan) {
   for (const rate_hold& hold : std::exchange(plan.holds, {})) {
     const std::chrono::milliseconds time(hold.until - c_.events.wall());
     if (limits_.most_of(hold.gate) == 0 || !note_hold(hold)) continue;
-    plan.what.changed_gates().returned.push_back({hold.gate, {}, limits_.most_of(hold.gate), {}, time});
+    plan.what.changed_gates().permit_changes.emplace_back(hold_gate{hold.gate, limits_.most_of(hold.gate), time});
     note_rest(time);
     c_.broker.facts().set_facts({{hold_fact(hold.gate, hold.until), hold.gate}}, ignore);
     c_.events.after(time, [this, hold] { hear_of_hold(hold); });
@@ -195,7 +199,7 @@ bool limited_jobs::put_off(consumed_queue& queue, const delivery& d) {
   if (!has_permit && limits_.must_wait(d.msg, c_.returner)) return false;
   planned plan = plan_return_as_new(d, now, c_.random, c_.returner);
   for (; has_permit && !is_held(held->gates.back()); held->gates.pop_back()) {
-    plan.what.changed_gates().returned.push_back({held->gates.back(), held->ticket});
+    plan.what.changed_gates().permit_changes.emplace_back(release_permit{held->gates.back(), held->ticket});
   }
   for (message& m : plan.what.publish) {
     m.due = until;

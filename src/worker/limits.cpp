@@ -101,20 +101,19 @@ planned task_limits::plan_parking(const delivery& d, const std::string& queue, u
     p.job = has_id ? std::string(who.id) : make_job_id(p.msg.id, 1);  // as the worker will know it
     p.since = cancellable_since(line);
     p.until.gate = wanted[next];
-    p.ticket = held && (next > 0 || !turn.empty()) ? held->ticket : p.msg.id;
+    p.acquire.ticket = held && (next > 0 || !turn.empty()) ? held->ticket : p.msg.id;
     const auto is_next = [&p](const task_limit& each) { return each.gates == limit_of_gate(p.until.gate); };
     const task_limit& limit = *std::find_if(task->limits.begin(), task->limits.end(), is_next);
-    p.most = limit.most;
-    p.until.set_cost(limit.cost_of(line, job.foreign).value_or(1));
-    p.until.to = priority_word(priority_of(origin_of(m)));
-    p.ahead = m.find_header(kHeaderResumes) != nullptr;
-    if (p.ahead) p.msg.headers.push_back({kHeaderResumes, "1"});
+    p.acquire.most = limit.most;
+    const bool resumes = m.find_header(kHeaderResumes) != nullptr;
+    p.until.what = permit_wait{limit.cost_of(line, job.foreign).value_or(1), priority_of(origin_of(m)), resumes};
+    if (resumes) p.msg.headers.push_back({kHeaderResumes, "1"});
     if (const std::string* const since = m.find_header(kHeaderUnknownSince)) {  // or it would be returned forever
       p.msg.headers.push_back({kHeaderUnknownSince, *since});
     }
     wanted.resize(next + 1);
     if (!turn.empty()) wanted.insert(wanted.begin(), turn);
-    p.msg.headers.push_back({kHeaderPermit, permits_text({p.ticket, origin_of(m), std::move(wanted)})});
+    p.msg.headers.push_back({kHeaderPermit, permits_text({p.acquire.ticket, origin_of(m), std::move(wanted)})});
     if (std::find(spans.begin(), spans.end(), limit.per) == spans.end()) spans.push_back(limit.per);
   }
   // They have waited for their turn already.
@@ -158,7 +157,7 @@ permit_returns task_limits::returns_of(const delivery& d, const permits& held, l
     if (is_turn_gate(gate) || (task != nullptr && std::any_of(task->limits.begin(), task->limits.end(), lasts))) {
       returns.lasting.gates.push_back(gate);
     }
-    returned_permit& back = returns.all.emplace_back(returned_permit{gate, held.ticket});
+    release_permit& back = returns.all.emplace_back(release_permit{gate, held.ticket});
     if (const auto found = by_gates_.find(limit_of_gate(gate)); found != by_gates_.end()) {
       back.most = found->second->most;
       back.rest = found->second->per;

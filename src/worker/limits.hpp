@@ -10,7 +10,7 @@
 #include <string_view>
 #include <vector>
 
-#include "gates/gates.hpp"
+#include "gates/commands.hpp"
 #include "handlers/attempt.hpp"
 #include "handlers/registry.hpp"
 #include "settling/settling.hpp"
@@ -20,8 +20,8 @@ namespace leveret::core {
 
 /// The permits of a delivery.
 struct permit_returns {
-  std::vector<returned_permit> all;  ///< how to give them back if its job has begun
-  permits lasting;                   ///< those that its job keeps through a wait or a retry
+  std::vector<release_permit> all;  ///< how to give them back if its job has begun
+  permits lasting;                  ///< those that its job keeps through a wait or a retry
 };
 
 class task_limits {

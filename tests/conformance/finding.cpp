@@ -69,7 +69,7 @@ TEST_P(finding, one_call_finds_messages_in_every_queue_and_state) {
   const std::string second = declared(s, "second");
   const message ready = make_message(second, "c\n");
   const message later = delayed(declared(s, "third"), "d\ne\nf\n");
-  const core::parked_message parked = waiting_for(second, {kept_steps(s), 1});
+  const core::parked_message parked = waiting_for(second, {kept_steps(s), core::children_wait{1}});
   s.must_publish({held, make_message(second, "x\ny\n"), ready, later});
   park(s, {parked});
   consumer c(s, held.queue, {1, 32u << 20});

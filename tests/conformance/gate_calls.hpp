@@ -52,8 +52,8 @@ inline core::gate_answer put_entries(side& s, std::vector<core::gate_entry> entr
   return change_gates(s, &core::gate_changes::entries, std::move(entries));
 }
 
-inline void give_back(side& s, std::vector<core::returned_permit> returned) {
-  change_gates(s, &core::gate_changes::returned, std::move(returned));
+inline void give_back(side& s, const std::vector<core::release_permit>& returned) {
+  change_gates(s, &core::gate_changes::permit_changes, {returned.begin(), returned.end()});
 }
 
 /// Creates the gate for the steps of a job.
@@ -127,11 +127,10 @@ inline std::string fresh_limit() { return "limit " + fresh_id() + "\t0\t\t"; }
 /// A job that waits for one of `most` permits.
 inline core::parked_message wanting_permit(const std::string& queue, const std::string& gate, std::uint32_t most,
                                            const std::string& job = fresh_job()) {
-  core::parked_message p = waiting_for(queue, {gate}, job);
+  core::parked_message p = waiting_for(queue, {gate, core::permit_wait{}}, job);
   p.msg.due = core::kNeverDue;
-  p.ticket = p.msg.id;
-  p.most = most;
-  p.msg.headers.push_back({core::kHeaderPermit, core::permits_text({p.ticket, queue, {gate}})});
+  p.acquire = {p.msg.id, most};
+  p.msg.headers.push_back({core::kHeaderPermit, core::permits_text({p.acquire.ticket, queue, {gate}})});
   return p;
 }
 

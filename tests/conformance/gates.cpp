@@ -1,4 +1,4 @@
-// The rules of gates/gates.hpp. Each test opens a broker, which takes time, so a test has the rules of one subject.
+// The rules of src/gates/. Each test opens a broker, which takes time, so a test has the rules of one subject.
 #include "conformance/fixture.hpp"
 #include "conformance/gate_calls.hpp"
 #include "message/claim.hpp"
@@ -91,10 +91,10 @@ TEST_P(gates, a_parked_message_leaves_unchanged_with_the_entry_that_it_waits_for
   consumer c(other, queue, {});
   const std::string gate = kept_steps(s);
   const std::string second_gate = kept_steps(s);
-  parked_message for_two = waiting_for(queue, {second_gate, 2});
+  parked_message for_two = waiting_for(queue, {second_gate, core::children_wait{2}});
   for_two.msg.reply = "reply-1";
   for_two.msg.headers = {{"x-some", "value"}};
-  const parked_message for_key = waiting_for(queue, {gate, 0, "b", "c"});
+  const parked_message for_key = waiting_for(queue, {gate, core::signal_wait{"b", "c"}});
   const parked_message for_time = waiting_for(queue, {gate});
   parked_message again = waiting_for(queue, {gate}, for_time.job);
   park(s, {for_two, for_key, for_time, again});
@@ -109,7 +109,7 @@ TEST_P(gates, a_parked_message_leaves_unchanged_with_the_entry_that_it_waits_for
   ASSERT_NE(left[0].msg.find_header("x-some"), nullptr);
   EXPECT_LT(left[0].msg.due, core::wall_clock_now() + kOneHour);
 
-  const parked_message late = waiting_for(queue, {gate, 3});
+  const parked_message late = waiting_for(queue, {gate, core::children_wait{3}});
   again.since = 5;
   park(s, {again, late});
   EXPECT_EQ(c.next().msg.id, late.msg.id) << "what it waits for is true already";
@@ -121,7 +121,7 @@ TEST_P(gates, a_parked_message_leaves_at_its_time_and_can_be_parked_again_by_its
   const std::string queue = declared(s);
   consumer c(s, queue, {});
   const std::string gate = kept_steps(s);
-  parked_message first = waiting_for(queue, {gate, 1});
+  parked_message first = waiting_for(queue, {gate, core::children_wait{1}});
   first.msg.due = core::wall_clock_now() + 50;
   park(s, {first});
   const core::delivery d = c.next();
@@ -135,7 +135,7 @@ TEST_P(gates, a_parked_message_leaves_at_its_time_and_can_be_parked_again_by_its
   s.must_settle(part);
   EXPECT_EQ(gate_named(s, part.gates->entries[0].gate).entries, 1u) << "also in a settlement that is not final";
 
-  const parked_message second = waiting_for(queue, {gate, 1}, first.job);
+  const parked_message second = waiting_for(queue, {gate, core::children_wait{1}}, first.job);
   core::settlement end;
   end.token = d.token;
   end.changed_gates().parked = {second};
@@ -150,7 +150,7 @@ TEST_P(gates, parked_messages_are_counted_and_listed_apart_from_delayed_ones) {
   side s(broker());
   const std::string queue = declared(s);
   const std::string limit = fresh_limit();
-  const parked_message asleep = waiting_for(queue, {kept_steps(s), 2, "a", "b"});
+  const parked_message asleep = waiting_for(queue, {kept_steps(s), core::signal_wait{"a", "b"}});
   const std::vector<parked_message> limited = wanting_permits(4, queue, limit, 1);
   const parked_message elsewhere = waiting_for(broker().unique("new"), asleep.until);
   park(s, {asleep, elsewhere});
@@ -175,7 +175,8 @@ TEST_P(gates, parked_messages_are_counted_and_listed_apart_from_delayed_ones) {
   ASSERT_EQ(browsed_ids(page), message_ids({asleep, limited[1]}));
   EXPECT_TRUE(page.more);
   const core::gate_condition& until = page.entries[0].until;
-  EXPECT_EQ(std::tuple(until.gate, until.entries, until.from, until.to), std::tuple(asleep.until.gate, 2u, "a", "b"));
+  const auto& keys = std::get<core::signal_wait>(until.what);
+  EXPECT_EQ(std::tuple(until.gate, keys.from, keys.to), std::tuple(asleep.until.gate, "a", "b"));
   EXPECT_EQ(page.entries[0].msg.due, asleep.msg.due);
   EXPECT_EQ(page.entries[1].msg.due, core::kNeverDue);
   const core::message_page rest = browse_parked(s, queue, {}, page.entries[1].cursor, 2);
@@ -200,19 +201,22 @@ TEST_P(gates, permits_go_to_the_oldest_messages_and_count_once) {
   const core::gate_info info = gate_named(s, limit);
   EXPECT_EQ(std::tuple(info.most, info.held, info.waiting), std::tuple(2u, 2u, 5u));
   ASSERT_EQ(info.holders.size(), 2u);
-  const core::permit_holder& holder = info.holders[info.holders[0].ticket == p[0].ticket ? 0 : 1];
-  EXPECT_EQ(std::tuple(holder.ticket, holder.job, holder.queue), std::tuple(p[0].ticket, p[0].job, queue));
+  const core::permit_holder& holder = info.holders[info.holders[0].ticket == p[0].acquire.ticket ? 0 : 1];
+  EXPECT_EQ(std::tuple(holder.ticket, holder.job, holder.queue), std::tuple(p[0].acquire.ticket, p[0].job, queue));
   EXPECT_LT(std::abs(holder.since - core::wall_clock_now()), kOneHour);
   EXPECT_EQ(read_gates(s, {{limit}, {}, {}, {}, 1000, 1}).at(0).holders.size(), 1u);
 
-  give_back(s, {{limit, p[0].ticket}, {limit, p[0].ticket}, {limit, p[6].ticket}, {fresh_limit(), p[1].ticket}});
+  give_back(s, {{limit, p[0].acquire.ticket},
+                {limit, p[0].acquire.ticket},
+                {limit, p[6].acquire.ticket},
+                {fresh_limit(), p[1].acquire.ticket}});
   EXPECT_EQ(c.next().msg.id, p[2].msg.id);
   EXPECT_EQ(gate_named(s, limit).waiting, 4u) << "only a ticket with a permit gives one back";
-  give_back(s, {{limit, p[1].ticket, 1}});
+  give_back(s, {{limit, p[1].acquire.ticket, 1}});
   EXPECT_EQ(gate_named(s, limit).waiting, 4u) << "the number is lower now";
   give_back(s, {{limit, "none", core::kNoLimit}});
   EXPECT_EQ(ids_of(c.next(4)), message_ids({p[3], p[4], p[5], p[6]}));
-  for (const parked_message& each : p) give_back(s, {{limit, each.ticket}});
+  for (const parked_message& each : p) give_back(s, {{limit, each.acquire.ticket}});
   EXPECT_EQ(gate_named(s, limit).gate, "") << "nothing holds it";
 }
 
@@ -223,7 +227,7 @@ TEST_P(gates, messages_that_are_ahead_get_permits_first_and_the_oldest_wait_is_k
   const std::string limit = fresh_limit();
   std::vector<parked_message> p = wanting_permits(7, queue, limit, 1);
   p[1].msg.id = core::make_message_id(1'000'000, core::system_random());
-  p[2].ahead = p[4].ahead = p[5].ahead = p[6].ahead = true;
+  for (const std::size_t i : {2U, 4U, 5U, 6U}) std::get<core::permit_wait>(p[i].until.what).ahead = true;
   park(s, {p[0]});
   EXPECT_EQ(gate_named(s, limit).waiting_since, 0);
   park(s, {p.begin() + 1, p.end()});
@@ -233,10 +237,10 @@ TEST_P(gates, messages_that_are_ahead_get_permits_first_and_the_oldest_wait_is_k
   }
   EXPECT_EQ(before, (std::vector<std::uint64_t>{4, 0, 5, 1, 2, 3}));
   cancel_job(s, cancellation_of(p[2].job));
-  give_back(s, {{limit, p[0].ticket}});
+  give_back(s, {{limit, p[0].acquire.ticket}});
   EXPECT_EQ(ids_of(c.next(3)), message_ids({p[0], p[2], p[4]}));
   EXPECT_EQ(gate_named(s, limit).waiting_since, 1'000'000);
-  give_back(s, {{limit, p[4].ticket, 3}});
+  give_back(s, {{limit, p[4].acquire.ticket, 3}});
   EXPECT_EQ(ids_of(c.next(3)), message_ids({p[1], p[5], p[6]}));
   EXPECT_EQ(gate_named(s, limit).waiting_since, core::time_of(p[3].msg.id));
 }
@@ -245,11 +249,9 @@ TEST_P(gates, the_first_number_of_a_limit_applies_in_the_change_that_sets_it) {
   side s(broker());
   const std::string limit = fresh_limit();
   park(s, wanting_permits(4, declared(s), limit, 1));
-  const core::number_keys at(limit);
   core::gate_changes raising;
-  raising.kept.push_back({at.gate, "numbers"});
-  raising.entries.push_back({at.gate, "*", "3", true});
-  raising.returned.push_back({limit, {}});
+  raising.numbers.push_back({limit, std::nullopt, 3});
+  raising.permit_changes.emplace_back(core::plan_again{limit});
   change_gates(s, raising);
   EXPECT_EQ(gate_named(s, limit).held, 3u);
 }
@@ -287,7 +289,7 @@ TEST_P(gates, a_message_takes_the_permit_whose_rest_ends_first_and_is_parked_unt
   };
   const std::vector<parked_message> p = wanting_permits(7, queue, limit, 3);
   park(s, {p[0], p[1]});
-  give_back(s, {{limit, p[0].ticket, 0, hours(5)}, {limit, p[1].ticket, 0, hours(2)}});
+  give_back(s, {{limit, p[0].acquire.ticket, 0, hours(5)}, {limit, p[1].acquire.ticket, 0, hours(2)}});
   EXPECT_EQ(gate_named(s, limit).gate, limit) << "it stays while a permit rests";
   park(s, {p[2], p[3], p[4], p[5], p[6]});
   EXPECT_EQ(ids_of(c.next(3)), message_ids({p[0], p[1], p[2]})) << "a new permit comes before a resting one";
@@ -295,24 +297,24 @@ TEST_P(gates, a_message_takes_the_permit_whose_rest_ends_first_and_is_parked_unt
   EXPECT_EQ(hours_left(p[4]), 5);
   const core::gate_info info = gate_named(s, limit);
   EXPECT_EQ(std::tuple(info.held, info.waiting), std::tuple(3u, 2u));
-  EXPECT_EQ(info.holders.at(2).ticket, p[4].ticket);
+  EXPECT_EQ(info.holders.at(2).ticket, p[4].acquire.ticket);
   EXPECT_EQ(s.must_stats(queue).parked, 4u);
 
-  give_back(s, {{limit, p[4].ticket}});
+  give_back(s, {{limit, p[4].acquire.ticket}});
   EXPECT_EQ(hours_left(p[5]), 5) << "the permit keeps its earlier rest";
   EXPECT_EQ(c.next().msg.id, p[4].msg.id) << "it does not wait for a permit that it no longer has";
-  give_back(s, {{limit, p[3].ticket}, {limit, p[5].ticket, 2}});
+  give_back(s, {{limit, p[3].acquire.ticket}, {limit, p[5].acquire.ticket, 2}});
   EXPECT_EQ(hours_left(p[6]), 5) << "a lower number ignores the permit whose rest ends first";
   EXPECT_EQ(ids_of(c.next(2)), message_ids({p[3], p[5]}));
 
   const parked_message last = wanting_permit(queue, limit, 2);
   park(s, {last});
   const core::unix_ms before = core::wall_clock_now();
-  give_back(s, {{limit, p[2].ticket, 3, std::chrono::milliseconds(50)}});
+  give_back(s, {{limit, p[2].acquire.ticket, 3, std::chrono::milliseconds(50)}});
   EXPECT_EQ(c.next().msg.id, last.msg.id);
   EXPECT_GE(core::wall_clock_now(), before + 50);
 
-  give_back(s, {{limit, last.ticket, core::kNoLimit}});
+  give_back(s, {{limit, last.acquire.ticket, core::kNoLimit}});
   EXPECT_EQ(c.next().msg.id, p[6].msg.id) << "without a limit, it need not wait for five hours";
 }
 
@@ -322,7 +324,7 @@ TEST_P(gates, a_rate_that_falls_and_rises_again_forgets_no_start) {
   const std::string limit = fresh_limit();
   const std::vector<parked_message> begun = wanting_permits(3, queue, limit, 3);
   park(s, begun);
-  for (const parked_message& each : begun) give_back(s, {{limit, each.ticket, 0, hours(1)}});
+  for (const parked_message& each : begun) give_back(s, {{limit, each.acquire.ticket, 0, hours(1)}});
   for (const std::uint32_t most : {1u, 3u, 1u, 3u}) park(s, {wanting_permit(queue, limit, most)});
   EXPECT_EQ(s.must_stats(queue).parked, 4u);
   EXPECT_EQ(gate_named(s, limit).held, 3u);
@@ -393,7 +395,7 @@ TEST_P(gates, staged_children_are_invisible_until_their_opening_lets_them_out_on
   EXPECT_EQ(std::tuple(got[1].msg.reply, got[1].msg.data.view()), std::tuple(children[1].reply, "1\n"));
   EXPECT_EQ(entry_texts(s, {group.steps}), texts{"start=" + group.name});
   const core::gate_info ends = gate_named(s, group.ends);
-  EXPECT_EQ(std::tuple(ends.most, ends.job, ends.owner), std::tuple(3u, group.parent, group.steps));
+  EXPECT_EQ(std::tuple(ends.children, ends.job, ends.owner), std::tuple(3u, group.parent, group.steps));
 
   const test_group second{group.parent};
   change_gates(s, second.staging(make_messages(queue, 1)));
@@ -440,7 +442,7 @@ TEST_P(gates, a_parent_does_not_wait_for_children_that_the_store_has_lost) {
   const std::string queue = declared(s);
   consumer c(s, queue, {});
   const test_group never_opened;
-  const parked_message parent = waiting_for(queue, {never_opened.ends, 2}, never_opened.parent);
+  const parked_message parent = waiting_for(queue, {never_opened.ends, core::children_wait{2}}, never_opened.parent);
   park(s, {parent});
   EXPECT_EQ(c.next().msg.id, parent.msg.id);
 }
@@ -454,7 +456,7 @@ TEST_P(gates, results_of_children_become_entries_and_let_their_parent_out) {
   const std::string reply = core::reply_of_group(group.name);
   change_gates(s, group.staging({child}));
   change_gates(s, group.opening(1));
-  const parked_message parent = waiting_for(queue, {group.ends, 2}, group.parent);
+  const parked_message parent = waiting_for(queue, {group.ends, core::children_wait{2}}, group.parent);
   park(s, {parent});
   keep_results(s, {make_chunk(child.id, reply, 2, "20"), make_chunk(child.id, reply, 2, "21")});
   EXPECT_EQ(parked_ids(s, queue), texts{parent.msg.id}) << "a child ends once";
@@ -515,11 +517,11 @@ TEST_P(gate_times, a_limit_stays_until_its_last_rest_ends_and_staged_children_fo
   let_pass(s, 1000 * kOneDay);
   const test_group group;
   change_gates(s, group.staging(make_messages(queue, 1)));
-  give_back(s, {{limit, p[0].ticket, 0, hours(1)}, {limit, p[1].ticket, 0, hours(24)}});
+  give_back(s, {{limit, p[0].acquire.ticket, 0, hours(1)}, {limit, p[1].acquire.ticket, 0, hours(24)}});
   let_pass(s, kOneHour);
   park(s, {p[2]});
   EXPECT_EQ(s.must_stats(queue).ready, 3u) << "a rest is over";
-  give_back(s, {{limit, p[2].ticket}});
+  give_back(s, {{limit, p[2].acquire.ticket}});
   EXPECT_EQ(gate_named(s, limit).gate, limit);
   let_pass(s, 23 * kOneHour);
   EXPECT_EQ(gate_named(s, limit).gate, "");

@@ -26,7 +26,7 @@ class random_changes {
 
   [[nodiscard]] texts all_gates() const {
     texts all = limits_;
-    for (const std::string& limit : limits_) all.push_back(core::number_keys(limit).gate);
+    for (const std::string& limit : limits_) all.push_back(core::numbers_gate(limit));
     for (const test_group& group : groups_) all.insert(all.end(), {group.steps, group.ends});
     return all;
   }
@@ -39,11 +39,10 @@ class random_changes {
     gate_changes changes;
     if (below(8) == 0) {
       const std::string& limit = pick(limits_);
-      const core::number_keys at(limit);
-      const std::string digits = below(2) == 0 ? "" : std::to_string(unit_of(limit) * (1 + below(6)));
-      changes.kept.push_back({at.gate, "numbers"});
-      changes.entries.push_back({at.gate, at.keys.at(below(2)), digits, true});
-      changes.returned.push_back({limit, {}});
+      core::set_limit& number = changes.numbers.emplace_back(core::set_limit{limit, {}, {}});
+      if (below(2) != 0) number.most = unit_of(limit) * (1 + below(6));
+      if (below(2) == 0) number.key = core::key_of_gate(limit);
+      changes.permit_changes.emplace_back(core::plan_again{limit});
       return changes;
     }
     if (below(8) == 0) {
@@ -77,22 +76,27 @@ class random_changes {
     } else if (what < 12) {
       changes.entries.push_back({some_gate(), some_key(), std::to_string(below(100)), below(3) == 0});
     } else if (what < 18) {
-      core::gate_condition until{some_gate(), below(8), some_key()};
-      until.to = until.from + (below(2) == 0 ? "z" : "");
+      core::gate_condition until{some_gate()};
+      const std::string key = some_key();
+      if (what < 14) until.what = core::signal_wait{key, key + "z"};
+      if (what > 14) until.what = core::children_wait{1 + below(7)};
       const std::string job = below(3) == 0 ? some_job() : new_job();
       changes.parked.push_back(waiting_for(pick(queues_), until, job));
     } else if (what < 28 || tickets_.empty()) {
       const std::string& queue = pick(queues_);
       const std::string& limit = pick(limits_);
       changes.parked.push_back(wanting_permit(queue, limit, unit_of(limit) * (1 + below(4)), new_job()));
-      if (unit_of(limit) > 1) changes.parked.back().until.set_cost(1 + below(15));
-      changes.parked.back().ahead = what % 3 == 0;
-      changes.parked.back().until.to = core::priority_word(static_cast<core::job_priority>(below(3)));
-      tickets_.push_back({limit, changes.parked.back().ticket});
+      changes.parked.back().until.what = core::permit_wait{unit_of(limit) > 1 ? 1 + below(15) : 1,
+                                                           static_cast<core::job_priority>(below(3)), what % 3 == 0};
+      tickets_.push_back({limit, changes.parked.back().acquire.ticket});
     } else {
       const auto at = tickets_.begin() + below(std::min<std::size_t>(tickets_.size(), 4));
-      changes.returned.push_back({at->gate, at->ticket, unit_of(at->gate) * below(5), some_rest()});
-      if (changes.returned.back().most != 0 && below(4) == 0) changes.returned.back().hold = some_rest();
+      std::vector<core::permit_change>& all = changes.permit_changes;
+      const std::uint32_t most = unit_of(at->gate) * below(5);
+      if (most != 0 && below(32) == 0)
+        all.emplace_back(core::hold_gate{at->gate, most, std::chrono::hours(1 + below(9))});
+      all.emplace_back(core::release_permit{at->gate, at->ticket, most, some_rest()});
+      if (most != 0 && below(8) == 0) all.emplace_back(core::declare_limit{at->gate, 2 * most});
       if (below(5) != 0) tickets_.erase(at);
     }
   }
@@ -102,14 +106,14 @@ class random_changes {
   texts limits_;
   std::vector<test_group> groups_;
   texts jobs_{fresh_job()};
-  std::vector<core::returned_permit> tickets_;
+  std::vector<core::release_permit> tickets_;
 };
 
 texts state_of(side& s, const texts& gates, const texts& queues) {
   texts lines;
   for (const core::gate_info& g : read_gates(s, {gates, {}, {}, {}, 1000, 1000})) {
-    lines.push_back(testing::PrintToString(
-        std::tuple(g.gate, g.job, g.owner, g.entries, g.failed, g.sealed, g.most, g.held, g.waiting, g.waiting_since)));
+    lines.push_back(testing::PrintToString(std::tuple(g.gate, g.job, g.owner, g.entries, g.failed, g.sealed, g.most,
+                                                      g.children, g.held, g.waiting, g.waiting_since)));
     for (const core::permit_holder& h : g.holders)
       lines.push_back(g.gate + " " + h.ticket + " " + h.job + " " + h.queue);
   }

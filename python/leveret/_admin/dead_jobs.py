@@ -10,6 +10,7 @@ from functools import partial
 from itertools import chain, islice
 from typing import TYPE_CHECKING, NamedTuple
 
+from leveret import _core
 from leveret._admin.jobs import NEWEST, DeadJob, page_for_all, records
 from leveret._admin.names import main_queue, without_suspects
 from leveret._admin.queues import QueueStats, family, has_some, known_queues, queues_to_search
@@ -170,8 +171,8 @@ class Selection:
         self._tasks.add(job.task)
         if is_added:
             self._added[job.task, job.reason] += 1
-        if (reply := str(job.written.get("reply"))).startswith("gate:"):
-            self._groups[reply.removeprefix("gate:")] += 1
+        if _core.is_group_reply(reply := str(job.written.get("reply"))):
+            self._groups[_core.group_of_reply(reply)] += 1
 
     def _change(self, doing: str, change: Callable[..., int]) -> int:
         meant, action = self._meant, self.action
@@ -274,7 +275,7 @@ def _matching(client: Client, queues: list[QueueStats], meant: Filter) -> Iterat
 def _children_of(client: Client, parents: dict[str, str], until: int | None) -> Iterator[tuple[str, str, DeadJob]]:
     """Do what `_matching` does for the jobs of `dead_children`. A chosen id may also be that of another dead job."""
     children = list(dead_children(client, parents))
-    replies = {(child.id, f"gate:{group}") for group, child in children}
+    replies = {(child.id, _core.reply_of_group(group)) for group, child in children}
     for queue in sorted({main_queue(child.queue) for _, child in children}):
         meant = Filter(
             [queue], ids=[child.id for _, child in children if main_queue(child.queue) == queue], older=until

@@ -12,7 +12,6 @@ import msgspec
 from leveret import _core
 from leveret._admin.argument_check import ArgumentCheck
 from leveret._admin.jobs import job_of, messages
-from leveret._admin.limits import LIMIT
 from leveret._admin.lookup import has_place
 from leveret._admin.names import STRICT, is_notice, is_ordered, main_queue
 from leveret._admin.queue_notes import ALL_ORDERED, DECLARED, notes_of
@@ -257,18 +256,17 @@ class DeploymentCheck:
 
     def _rate(self, job: _Job) -> _Fault | None:
         """Return a fault if the job waits for a rate that its task no longer has."""
-        if not job.gate.startswith(LIMIT) or job.line.task not in self._arguments:
+        if _core.kind_of_gate(job.gate) is not _core.GateKind.LIMIT or job.line.task not in self._arguments:
             return None
-        name, per, _ = job.gate.removeprefix(LIMIT).split("\t", 2)
-        if job.gate.startswith(
-            tuple(gates_of(each, job.line.task) for each in self._specs[job.line.task].policy.limits)
-        ):
+        limit = _core.read_limit_name(job.gate)
+        declared = (gates_of(each, job.line.task) for each in self._specs[job.line.task].policy.limits)
+        if _core.limit_of_gate(job.gate) in declared:
             return None
         what = (
             "they would go on waiting for a rate that the task no longer has; after the deployment, run leveret limits "
-            f"release --name {shlex.quote(name)}"
+            f"release --name {shlex.quote(limit.name)}"
         )
-        return _Fault("former_rate", what, name) if int(per) else None
+        return _Fault("former_rate", what, limit.name) if limit.per_ms else None
 
     def _too_new(self, jobs: list[_Job]) -> dict[str, _Fault]:
         gates = {job_of(job.text, job.id, "", "").steps_gate: job for job in jobs if job.line.task in self._lowered}

@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
+from leveret import _core
 from leveret._admin.jobs import NEVER, Job, browse
-from leveret._admin.limits import LIMIT, TURN, key_at, span
+from leveret._admin.limits import key_at, span
 from leveret._admin.lookup import CUT_SHORT, hook_errors, look_up
 from leveret._admin.names import is_notice, is_ordered, is_side_queue, main_queue, priority_queue
 from leveret._admin.pauses import paused_queues
@@ -133,9 +134,9 @@ def why(
     if view.state == "unknown" or (message is None and client.abilities().shows_waiting_jobs):
         return " ".join([_of_missing(client, view), *map(_of_hook, hook_errors(client, view))])
     if isinstance(job, Job) and message is not None and job.state == "parked":
-        if message.gate.startswith(LIMIT):
+        if _core.kind_of_gate(message.gate) is _core.GateKind.LIMIT:
             return _of_limit(client, message, discreet=discreet)
-        explain = _of_turn if message.gate.startswith(TURN) else _of_wait
+        explain = _of_turn if _core.kind_of_gate(message.gate) is _core.GateKind.TURN else _of_wait
         return explain(client, message, 0 if discreet else depth, discreet=discreet)
     running = workers(client)
     for at, worker in enumerate(running if discreet else ()):
@@ -346,7 +347,7 @@ def _of_delayed(job: Job, until: int) -> str:
 def _of_wait(client: Client, message: Message, depth: int, *, discreet: bool) -> str:
     """Say for what a handler has asked to wait."""
     until = _until(message.due)
-    if message.gate.startswith("told "):
+    if _core.kind_of_gate(message.gate) is _core.GateKind.TOLD:
         name = message.gate_key.partition("\n")[0]
         return f'It waits to be told "{name}", {until}.'
     group = group_at(client, message.gate)
@@ -413,7 +414,7 @@ def _of_limit(client: Client, message: Message, *, discreet: bool) -> str:
     if not any(name in worker.main_queues for worker in running) and not stats_of(client, message.queue)[0].consumers:
         return f'{said} No worker takes jobs from its queue "{name}"{_others(running)}. {_start(name)}'
     if key.info.per and key.info.most:
-        own = int(message.gate_key or 1)
+        own = message.cost
         cost = (message.cost_before or before * own) + own
         turns = before // max(1, key.info.most * (before + 1) // cost) + 1  # only whole jobs fit into a span
         return f"{said} At this rate it starts in about {duration(max(1, turns * key.info.per))}, or later."

@@ -85,9 +85,9 @@ class Job(NamedTuple):
 
     @property
     def steps_gate(self) -> str:
-        """Where its steps are, if it has some: `steps_gate` of src/gates/gates.hpp."""
-        first = 0 if is_made(self.id) else _fields(self.line).get("first_since", self.since)
-        return f"job {self.id} {first}"
+        """Where its steps are, if it has some."""
+        first = _time_in(self.line, "first_since") if "first_since" in _fields(self.line) else self.since
+        return _core.steps_gate(self.id, first if 0 < first < NEVER and not is_made(self.id) else 0)
 
     @property
     def is_cut(self) -> bool:
@@ -232,23 +232,27 @@ class Message(msgspec.Struct, frozen=True):
     holder_gone: bool
     queue: str
     gate: str
-    """Where it is parked: see `src/gates/gates.hpp`."""
+    """Where it is parked: see `src/gates/names.hpp`."""
     gate_key: str
-    """The first key of the entries for which it waits there, or its cost at a limit."""
+    """The first key of the entries for which it waits there."""
     reply: str = ""
+    cost: int = 1
+    """How many permits it waits for."""
     cost_before: int = 0
 
     @property
     def waits_for(self) -> str:
         """What its job waits for, as `Job` has it."""
-        kind, _, name = self.gate.partition(" ")
-        if kind == "told":
+        if not self.gate:
+            return ""
+        kind = _core.kind_of_gate(self.gate)
+        if kind is _core.GateKind.TOLD:
             return "answer:" + self.gate_key.partition("\n")[0]
-        if kind in {"limit", "order"}:
-            return "limit:" + name.rsplit("\t", 3)[0]
+        if kind in {_core.GateKind.LIMIT, _core.GateKind.TURN}:
+            return "limit:" + _core.read_limit_name(self.gate).name
         if self.gate_key.startswith(WOKEN):
             return "sleep:" + self.gate_key.removeprefix(WOKEN)
-        return {"": "", "ends": "children"}.get(kind, "sleep")
+        return "children" if kind is _core.GateKind.ENDS else "sleep"
 
     def read(self, queue: str, state: str) -> Iterator[tuple[int, Job]]:
         """Yield its jobs with the numbers of their lines."""

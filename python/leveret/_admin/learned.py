@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
+from leveret import _core
 from leveret._jobs.steps_format import RESULT, STEP, entries, read_step
 from leveret._workflows.children.ends import read_copy
 
@@ -49,7 +50,7 @@ def learned_by(client: Client, job: str, gate: str) -> Learned | None:
 
 def _texts(client: Client, job: str, gate: str) -> Iterator[tuple[str, bytes]]:
     """Yield the name and the JSON object of each value, and an empty text before each group that needs a request."""
-    yield from ((key.partition("\n")[0], value) for key, value, _, _ in entries(client, f"told {job}"))
+    yield from ((key.partition("\n")[0], value) for key, value, _, _ in entries(client, _core.told_gate(job)))
     copied: set[str] = set()
     for key, value, _, _ in entries(client, gate):  # by key, so the copies come before the steps
         if key.startswith(RESULT):
@@ -59,4 +60,4 @@ def _texts(client: Client, job: str, gate: str) -> Iterator[tuple[str, bytes]]:
             yield (name := key.removeprefix(STEP)), value
             if (group := read_step(value).group) and name not in copied:
                 yield name, b""
-                yield from ((name, row) for _, row, _, _ in entries(client, f"ends {group}"))
+                yield from ((name, row) for _, row, _, _ in entries(client, _core.ends_gate(group)))

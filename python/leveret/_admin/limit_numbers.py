@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from leveret import _core
-from leveret._admin.limits import LIMIT, NUMBERS, key_of, limits_at
+from leveret._admin.limits import key_of, limits_at
 from leveret._admin.names import STRICT
 from leveret._admin.wording import first_of
 from leveret._base.errors import NotFound, Unsupported
@@ -51,11 +51,11 @@ def set_number(  # noqa: PLR0913, PLR0917 - what the user gives, and where
     except (TypeError, ValueError, NotFound) as error:
         kind = next(each for each in (NotFound, TypeError, ValueError) if each in type(error).__mro__)
         raise kind(f"{doing}: {str(error).removeprefix('cannot make a limit: ')}") from None
-    numbers, entry = NUMBERS + limit.removeprefix(LIMIT), "*" if key is None else f"={text}"
-    changes = bool(most or client.read_entries(numbers, [entry])[0])
-    client.keep_number(numbers, entry, str(most or ""))
+    own = None if key is None else text
+    changes = bool(most or client.read_numbers(limit, [own])[0])
+    client.keep_number(limit, own, most)
     if key is not None:
-        client.apply_numbers([limit + text])
+        client.apply_numbers([_core.gate_of_key(limit, text)])
     after = ""
     while key is None and (gates := client.read_gates(prefix=limit, after=after, limit=_AT_ONCE, choice="waiting")):
         client.apply_numbers([gate.name for gate in gates])
@@ -73,7 +73,8 @@ def _chosen(client: Client, declared: Iterable[str], name: str, which: Mapping[s
 
     known = set(declared)
     if not any(map(fits, known)):
-        known |= {LIMIT + each.partition(" ")[2] for each in limits_at(client, None, [LIMIT, NUMBERS])}
+        known.update(limits_at(client, None, [_core.GateKind.LIMIT]))
+        known.update(map(_core.limit_of_numbers, limits_at(client, None, [_core.GateKind.NUMBERS])))
     if len(found := list(filter(fits, known))) == 1:
         return found[0]
     named = [_settings(each) for each in sorted(found or known) if key_of(each).info.name == name]

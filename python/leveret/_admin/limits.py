@@ -1,9 +1,10 @@
-"""The limits of a broker with their keys and permits. `src/handlers/task_limit.hpp` has the names of their gates."""
+"""The limits of a broker with their keys and permits. `src/gates/names.hpp` has the names of their gates."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from leveret import _core
 from leveret._admin.search import Search
 from leveret._base.clock import now
 from leveret._base.job_ids import shown_id
@@ -14,17 +15,10 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._structs import Gate
 
-LIMIT = "limit "
-"""The names of the gates of limits begin with this."""
-TURN = "order "
-"""The same for the keys of jobs in strict order. Lists show each as a limit of one job until its end."""
-NUMBERS = "numbers "
-"""The same for the gates with the numbers that were set: see `number_keys` in `src/gates/gates.hpp`."""
-
+_WITH_PERMITS = (_core.GateKind.LIMIT, _core.GateKind.TURN)
+"""Lists show each key of jobs in strict order as a limit of one job until its end."""
 _PAGE = 1000
 _NO_LIMIT = 2**32 - 1
-_UNTIL_END = "00"
-"""In place of the span, in the name of a gate."""
 _HOLDERS = 3
 """The permits that a list shows of each key."""
 
@@ -117,17 +111,18 @@ def keys(client: Client, name: str | None = None, key: str | None = None, holder
 def all_limits(client: Client, name: str | None) -> Iterator[LimitInfo]:
     """Yield the keys that have running or waiting jobs, and then the others whose number was set."""
     yield from (info for info, *_ in keys(client, name) if info.running or info.waiting)
-    for numbers in limits_at(client, name, [NUMBERS]):
+    for numbers in limits_at(client, name, [_core.GateKind.NUMBERS]):
         yield from (each.info for each in _idle_keys(client, numbers, None, _PAGE))
 
 
 def longest_waits(client: Client) -> dict[str, float]:
     """Return by the name of each limit in use how many seconds its oldest parked job has waited, over all keys."""
-    since = {limit.partition("\t")[0]: 0 for limit in limits_at(client, None)}
-    for prefix in {name[: len(LIMIT)] for name in since}:
-        for limit in client.read_gates(prefix=prefix, choice="longest_wait"):
-            since[limit.name.removesuffix("\t")] = limit.waiting_since
-    return {name.partition(" ")[2]: _seconds_since(at) for name, at in since.items()}
+    since: dict[str, int] = {}
+    for kind in _WITH_PERMITS:
+        if names := {_core.read_limit_name(limit).name: 0 for limit in limits_at(client, None, [kind])}:
+            waits = client.read_gates(prefix=_core.gates_of_kind(kind), choice="longest_wait")
+            since |= names | {_core.read_limit_name(each.name).name: each.waiting_since for each in waits}
+    return {name: _seconds_since(at) for name, at in since.items()}
 
 
 def _seconds_since(time: int | None) -> float:
@@ -151,10 +146,10 @@ def find_limits(  # noqa: PLR0913 - each is named at the call
     found: list[Key] = []
     left_out: list[LeftOut] = []
     page, choice = min(most + 1, _PAGE), "waiting" if waiting else "in_use"
-    kinds = (LIMIT, TURN) if waiting else (LIMIT, TURN, NUMBERS)
+    kinds = _WITH_PERMITS if waiting else (*_WITH_PERMITS, _core.GateKind.NUMBERS)
     for limit in (limit for name in dict.fromkeys(names) or [None] for limit in limits_at(client, name, kinds)):
         search, room = Search(patience), most
-        is_idle = limit.startswith(NUMBERS)
+        is_idle = _core.kind_of_gate(limit) is _core.GateKind.NUMBERS
         listed = _idle_keys(client, limit, key, page) if is_idle else _keys(client, limit, key, _HOLDERS, page, choice)
         for looked_at, each in enumerate(listed):
             fits = is_idle or each.info.waiting or (each.info.running and not waiting)
@@ -169,33 +164,33 @@ def find_limits(  # noqa: PLR0913 - each is named at the call
     return found, left_out
 
 
-def limits_at(client: Client, name: str | None, kinds: Sequence[str] = (LIMIT, TURN)) -> Iterator[str]:
+def limits_at(client: Client, name: str | None, kinds: Sequence[_core.GateKind] = _WITH_PERMITS) -> Iterator[str]:
     """Yield for each limit what the names of its gates begin with. It takes one question for each."""
     for kind in kinds if client.abilities().keeps_gates else ():
-        prefix, after = kind if name is None else f"{kind}{name}\t", ""
+        prefix, after = _core.gates_of_kind(kind) if name is None else _core.gates_named(kind, name), ""
         while first := client.read_gates(prefix=prefix, after=after, limit=1):
-            limit = first[0].name.rpartition("\t")[0]
-            yield f"{limit}\t"
-            after = f"{limit}\n"  # behind all of its keys
+            yield _core.limit_of_gate(first[0].name)
+            after = _core.behind_limit(first[0].name)
 
 
 def _idle_keys(client: Client, numbers: str, key: str | None, page: int) -> Iterator[Key]:
     """Yield the numbers of a limit that no key in use shows: that for all keys, and those of keys without jobs."""
-    limit, first, more = LIMIT + numbers.removeprefix(NUMBERS), "", True
+    limit, more = _core.limit_of_numbers(numbers), True
+    idle = key_of(limit)
+    first: str | None = None
     while more:
-        entries, more = client.read_entries(numbers, [] if key is None else [f"={key}"], first, page)
-        gates = client.read_gates([limit + name[1:] for name, *_ in entries])
-        in_use = {gate.name for gate in gates if gate.held or gate.waiting}
-        for name, digits, *_ in entries:
-            idle, first, page = key_of(limit + name[1:]), f"{name}\0", _PAGE
-            if limit + name[1:] not in in_use or (name == "*" and idle.info.by):
-                info = idle.info._replace(most=int(digits), key=None if name == "*" else name[1:])
-                yield idle._replace(info=info, is_set=True)
+        found, more = client.read_numbers(limit, [] if key is None else [key], first, page)
+        gates = client.read_gates([_core.gate_of_key(limit, own or "") for own, _ in found])
+        in_use = {key_of(gate.name).info.key for gate in gates if gate.held or gate.waiting}
+        for own, most in found:
+            first, page = "" if own is None else f"{own}\0", _PAGE
+            if own not in in_use:
+                yield idle._replace(info=idle.info._replace(most=most, key=own), is_set=True)
 
 
 def _keys(client: Client, limit: str, key: str | None, holders: int, page: int, choice: str) -> Iterator[Key]:  # noqa: PLR0913, PLR0917 - two callers
     if key is not None:
-        yield from filter(None, [key_at(client, limit + key, holders)])
+        yield from filter(None, [key_at(client, _core.gate_of_key(limit, key), holders)])
         return
     after = ""
     while True:
@@ -208,22 +203,21 @@ def _keys(client: Client, limit: str, key: str | None, holders: int, page: int, 
 
 def key_of(gate: str) -> Key:
     """Return what the name of a gate says."""
-    name, per, by, key = gate.partition(" ")[2].rsplit("\t", 3)
-    by, _, cost = by.partition(" cost=")
-    info = LimitInfo(name, None, int(per) / 1000 or None, by or None, key if by else None, 0, 0)
-    return Key(info, [], "end" if per == _UNTIL_END else None, cost=cost or None)
+    limit = _core.read_limit_name(gate)
+    key = _core.key_of_gate(gate) if limit.by else None
+    info = LimitInfo(limit.name, None, limit.per_ms / 1000 or None, limit.by or None, key, 0, 0)
+    return Key(info, [], "end" if limit.until_end else None, cost=limit.cost or None)
 
 
 def _with_numbers(client: Client, gates: list[Gate]) -> Iterator[Key]:
     """Yield the keys of gates that belong to one limit."""
-    names = ["=" + gate.name.rpartition("\t")[2] for gate in gates]
-    numbers: dict[str, int] = {}
-    if gates and gates[0].name.startswith(LIMIT):
-        at = NUMBERS + gates[0].name.removeprefix(LIMIT).removesuffix(names[0][1:])
-        numbers = {each[0]: int(each[1]) for each in client.read_entries(at, ["*", *names], limit=_PAGE + 1)[0]}
+    if not gates:
+        return
+    names = [_core.key_of_gate(gate.name) for gate in gates]
+    numbers = dict(client.read_numbers(_core.limit_of_gate(gates[0].name), [None, *names], page=len(names) + 1)[0])
     for gate, name in zip(gates, names, strict=True):
         key, in_code = key_of(gate.name), None if gate.most == _NO_LIMIT else gate.most
-        number = in_code and numbers.get(name, numbers.get("*"))
+        number = in_code and numbers.get(name, numbers.get(None))
         info = key.info._replace(most=number or in_code, running=gate.running, waiting=gate.waiting + gate.planned)
         permits = [Permit(gate.name, *holder) for holder in gate.holders]
         since = min(filter(None, [gate.planned_since, gate.waiting_since]), default=None)

@@ -140,7 +140,7 @@ def find_job(client: Client, id_: str, queue: str | None = None) -> Details:
     own = gate is not None and (is_made(view.id) or not gate.returned or found.state in {"succeeded", "expired"})
     progress = json.loads((client.progress(view.id) if can.keeps_progress else "") or "null")
     if progress is None and own and (groups := last_gates(client, view.id)[1]):
-        ended, children = sum(each.entries for each in groups), sum(each.most for each in groups)
+        ended, children = sum(each.entries for each in groups), sum(each.children for each in groups)
         progress = {"progress": ended / children, "text": f"{ended:,} of {children:,} children have ended"}
     if message is not None and found.state == "parked":
         more["parked_since"] = sent(message.id)

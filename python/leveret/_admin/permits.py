@@ -5,8 +5,9 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
+from leveret import _core
 from leveret._admin.jobs import DeadJob
-from leveret._admin.limits import LIMIT, TURN, LimitInfo, Permit, key_at, keys
+from leveret._admin.limits import LimitInfo, Permit, key_at, keys
 from leveret._admin.names import main_queue, suspects_queue
 from leveret._admin.pauses import paused_queues
 from leveret._admin.queues import maybe
@@ -29,8 +30,8 @@ _MOST_REPORTED = 100
 
 def uses_gates(client: Client) -> bool:
     """Tell whether some job is under a limit, or has steps or children."""
-    prefixes = (LIMIT, TURN, "job ") if client.abilities().keeps_gates else ()
-    return any(client.read_gates(prefix=prefix, limit=1) for prefix in prefixes)
+    kinds = (_core.GateKind.LIMIT, _core.GateKind.TURN, _core.GateKind.STEPS) if client.abilities().keeps_gates else ()
+    return any(client.read_gates(prefix=_core.gates_of_kind(kind), limit=1) for kind in kinds)
 
 
 def permits(client: Client, name: str | None = None, key: str | None = None) -> Iterator[tuple[LimitInfo, Permit]]:

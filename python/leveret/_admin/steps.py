@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
+from leveret import _core
 from leveret._admin.jobs import for_people
 from leveret._base.clock import now
 from leveret._base.job_ids import shown_id
@@ -116,9 +117,9 @@ class _Timed(msgspec.Struct):
 def steps_gate(client: Client, job: str) -> StepsGate | None:
     """Return the gate of the last job with an id that has kept steps. The id is as the broker writes it."""
     found: list[tuple[int, str, bool]] = []
-    after = ""
-    while client.abilities().keeps_gates and (gates := client.read_gates(prefix=f"job {job} ", after=after)):
-        found += [(int(gate.name.rpartition(" ")[2]), gate.name, gate.sealed) for gate in gates if gate.job == job]
+    prefix, after = _core.steps_gates(job), ""
+    while client.abilities().keeps_gates and (gates := client.read_gates(prefix=prefix, after=after)):
+        found += [(_core.first_since_of_gate(gate.name), gate.name, gate.sealed) for gate in gates if gate.job == job]
         after = gates[-1].name
     return StepsGate(*max(found)[1:]) if found else None
 
@@ -135,7 +136,7 @@ def steps_of(client: Client, gate: str, limit: int, before: int | None = None) -
     first = max(0, len(order) - limit) if before is None else before
     keys = order[first : first + limit]
     read = [(key.partition(" ")[2], at, read_step(value), value) for key, value, at in _values(client, gate, keys)]
-    ends = [f"ends {step.group}" for _, _, step, _ in read if step.group]
+    ends = [_core.ends_gate(step.group) for _, _, step, _ in read if step.group]
     groups = {group.id: group for group in map(_group, client.read_gates(ends) if ends else ())}
     steps = [
         KeptStep(
@@ -176,7 +177,7 @@ def _last_ends(client: Client, groups: list[Group]) -> dict[str, int]:
     for group in groups:
         if 0 < group.children == group.ended and group.children * _OF_AN_END <= room:
             last = 0
-            for _, value, _, at in entries(client, f"ends {group.id}"):
+            for _, value, _, at in entries(client, _core.ends_gate(group.id)):
                 last, room = max(last, at), room - len(value) - _OF_AN_END
                 if room < 0:
                     return found
@@ -195,12 +196,14 @@ def name_of_wait(client: Client, gate: str, group: str) -> str:
 
 def group_at(client: Client, gate: str) -> Group | None:
     """Return the children for which a job waits that is parked at a gate; None if it waits for something else."""
-    return next(map(_group, client.read_gates([gate])), None) if gate.startswith("ends ") else None
+    return (
+        next(map(_group, client.read_gates([gate])), None) if _core.kind_of_gate(gate) is _core.GateKind.ENDS else None
+    )
 
 
 def parent_of(client: Client, reply: str) -> str | None:
     """Return the id of a job's parent, by the reply address of its message."""
-    gates = client.read_gates([f"ends {reply.removeprefix('gate:')}"]) if reply.startswith("gate:") else []
+    gates = client.read_gates([_core.gate_of_reply(reply)]) if _core.is_group_reply(reply) else []
     return shown_id(gates[0].job) if gates else None
 
 
@@ -210,10 +213,10 @@ def awaited(client: Client, groups: list[str]) -> Iterator[str]:
         yield from groups
         return
     for first in range(0, len(groups), _BATCH):
-        ends = client.read_gates([f"ends {each}" for each in groups[first : first + _BATCH]])
+        ends = client.read_gates([_core.ends_gate(each) for each in groups[first : first + _BATCH]])
         owners = {gate.name: gate.owner for gate in ends if not gate.sealed}
         going = {gate.name for gate in (client.read_gates([*{*owners.values()}]) if owners else ()) if not gate.sealed}
-        yield from (name.removeprefix("ends ") for name, owner in owners.items() if owner in going)
+        yield from (_core.group_of_gate(name) for name, owner in owners.items() if owner in going)
 
 
 def dead_children(client: Client, parents: Mapping[str, str]) -> Iterator[tuple[str, Child]]:
@@ -224,15 +227,20 @@ def dead_children(client: Client, parents: Mapping[str, str]) -> Iterator[tuple[
     ids = sorted(set(parents.values())) if client.abilities().keeps_gates else []
     for first in range(0, len(ids), _BATCH):
         for gate in client.read_gates(jobs=ids[first : first + _BATCH]):
-            if gate.name.startswith("ends ") and gate.owner in parents and gate.failed and not gate.sealed:
-                group = gate.name.removeprefix("ends ")
+            if (
+                _core.kind_of_gate(gate.name) is _core.GateKind.ENDS
+                and gate.owner in parents
+                and gate.failed
+                and not gate.sealed
+            ):
+                group = _core.group_of_gate(gate.name)
                 failed = {id_ for id_, _, has_failed, _ in entries(client, gate.name) if has_failed}
                 yield from ((group, child) for _, child in _sent(client, group, "") if child.id in failed)
 
 
 def having_steps(client: Client, jobs: list[str]) -> set[str]:
     """Return those of the jobs that have stored steps, with one query."""
-    return {gate.job for gate in client.read_gates(jobs=jobs) if gate.name.startswith("job ")}
+    return {gate.job for gate in client.read_gates(jobs=jobs) if _core.kind_of_gate(gate.name) is _core.GateKind.STEPS}
 
 
 def children_of(client: Client, group: str, limit: int, after: str = "") -> Children:
@@ -258,7 +266,7 @@ def unfinished_child(client: Client, group: str, first: int) -> Child | None:
     children = (child for _, child in islice(_sent(client, group, f"{first:010}.0"), _MOST_SEARCHED))
     size = 0
     while batch := {child.id: child for child in islice(children, _BATCH)}:
-        for id_, value, _ in _values(client, f"ends {group}", list(batch)):
+        for id_, value, _ in _values(client, _core.ends_gate(group), list(batch)):
             batch.pop(id_, None)
             size += len(value)
             if size > _MOST_BYTES:
@@ -269,7 +277,7 @@ def unfinished_child(client: Client, group: str, first: int) -> Child | None:
 
 
 def _group(gate: Gate) -> Group:
-    return Group(gate.name.removeprefix("ends "), gate.most, gate.entries, gate.failed)
+    return Group(_core.group_of_gate(gate.name), gate.children, gate.entries, gate.failed)
 
 
 def _sent(client: Client, group: str, after: str) -> Iterator[tuple[str, Child]]:
@@ -277,7 +285,7 @@ def _sent(client: Client, group: str, after: str) -> Iterator[tuple[str, Child]]
     place = _CURSOR.fullmatch(after or f"{0:010}.0")
     if place is None:
         raise ValueError(f'cannot go on after "{after}": pass what an earlier page gave as `next`')
-    for key, value, _, _ in entries(client, f"sent {group}", place[1]):
+    for key, value, _, _ in entries(client, _core.sent_gate(group), place[1]):
         root, jobs, queue, task = value.decode(errors="replace").split(" ", 3)
         for line in range(int(place[2]) if key == place[1] else 0, int(jobs)):
             yield f"{key}.{line}", Child(f"{root}/{line + 1}", task, queue)
@@ -288,7 +296,7 @@ def _ends(client: Client, group: str, children: list[Child]) -> dict[str, Child]
     by_id = {child.id: child for child in children}
     return {
         id_: by_id[id_]._replace(state=msgspec.json.decode(value, type=_End).state, ended=at)
-        for id_, value, at in _values(client, f"ends {group}", list(by_id))
+        for id_, value, at in _values(client, _core.ends_gate(group), list(by_id))
     }
 
 

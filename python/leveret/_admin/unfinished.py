@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from leveret import _core
 from leveret._admin.jobs import Job, Message, messages
-from leveret._admin.limits import TURN
 from leveret._admin.lookup import has_place
 from leveret._admin.names import is_notice, main_queue
 from leveret._admin.queues import has_some, known_queues
@@ -99,7 +99,7 @@ def _listed(client: Client, meant: Filter, states: list[str], places: dict[str, 
         for stats in known_queues(client, meant.queues, likely=meant.likely_queues):
             if has_some(client, stats, state):
                 for message in messages(client, stats.name, state, page=_PAGE, in_store=True):
-                    if message.gate.startswith(TURN):
+                    if _core.kind_of_gate(message.gate) is _core.GateKind.TURN:
                         places[message.id] = int(message.cursor)
                     yield "queued" if state == "scheduled" and message.due <= time.time() * 1000 else state, message
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, NamedTuple
 
+from leveret import _core
 from leveret._admin.jobs import NEVER, Job, Message, sent
 from leveret._admin.lookup import has_place, look_up
 from leveret._admin.unfinished import Unfinished, unfinished_jobs
@@ -63,10 +64,10 @@ def cancel_matching(client: Client, meant: Filter, until: int, action: LongActio
 
 def _families(client: Client, jobs: list[Unfinished]) -> tuple[list[list[Unfinished]], dict[str, list[Unfinished]]]:
     """Return jobs generation by generation, and the children among them by the ids of their parents."""
-    children = {job.id: job for job in jobs if job.reply.startswith("gate:")}
-    groups = [*{f"ends {job.reply.removeprefix('gate:')}" for job in children.values()}]
+    children = {job.id: job for job in jobs if _core.is_group_reply(job.reply)}
+    groups = [*{_core.gate_of_reply(job.reply) for job in children.values()}]
     gates = (gate for at in range(0, len(groups), _PAGE) for gate in client.read_gates(groups[at : at + _PAGE]))
-    parents = {f"gate:{gate.name.removeprefix('ends ')}": gate.job for gate in gates}
+    parents = {_core.reply_of_group(_core.group_of_gate(gate.name)): gate.job for gate in gates}
     below: dict[str, list[Unfinished]] = {}
     for child in children.values():
         below.setdefault(parents.get(child.reply, ""), []).append(child)
@@ -102,7 +103,7 @@ def _waiters_first(jobs: list[Unfinished]) -> list[Unfinished]:
 def _cancel(client: Client, jobs: Sequence[Unfinished]) -> dict[str, str]:
     """Cancel jobs, and return the states in which that has met them. Some may have started or finished meanwhile."""
     seen_in = list({job.message for job in jobs})
-    children = [job.id for job in jobs if job.reply.startswith("gate:")]
+    children = [job.id for job in jobs if _core.is_group_reply(job.reply)]
     now = zip(children, client.job_states(children, seen_in) if children else (), strict=True)
     states = dict.fromkeys(_given_away(client, jobs), "unknown") | {
         id_: each for id_, each in now if each == "cancelled"
@@ -143,8 +144,8 @@ def _matching(client: Client, meant: Filter, until: int, action: LongAction | No
             "queued jobs of a queue with leveret purge QUEUE"
         )
     found = {job.id: job for job in sorted(unfinished_jobs(client, meant, until, action))}  # the last for each id
-    groups = {job.reply.removeprefix("gate:") for job in found.values() if job.reply.startswith("gate:")}
-    spared = {f"gate:{group}" for group in spared_groups(client, [*groups])}
+    groups = {_core.group_of_reply(job.reply) for job in found.values() if _core.is_group_reply(job.reply)}
+    spared = {_core.reply_of_group(group) for group in spared_groups(client, [*groups])}
     found = {id_: job for id_, job in found.items() if job.reply not in spared}
     if not all(job.is_decided for job in found.values()):
         # A child follows its topmost ancestor here: it would end with that job, or its end would let that job go on.
@@ -158,13 +159,13 @@ def _matching(client: Client, meant: Filter, until: int, action: LongAction | No
 
 
 def _can_wake(job: Job, message: Message) -> bool:
-    sleeps = message.gate_key.startswith(WOKEN) and message.gate.startswith("job ")
-    return job.state == "parked" and (sleeps or message.gate.startswith("told "))
+    sleeps = message.gate_key.startswith(WOKEN) and _core.kind_of_gate(message.gate) is _core.GateKind.STEPS
+    return job.state == "parked" and (sleeps or _core.kind_of_gate(message.gate) is _core.GateKind.TOLD)
 
 
 def _waking_key(client: Client, message: Message) -> str:
     """Return the key of an entry for which a parked message leaves its gate."""
-    if not message.gate.startswith("told "):
+    if _core.kind_of_gate(message.gate) is not _core.GateKind.TOLD:
         return message.gate_key
     prefix = message.gate_key.partition("\n")[0] + WAKE_UP
     last = next((key for key, _, _, _ in entries(client, message.gate, prefix, limit=1)), "")

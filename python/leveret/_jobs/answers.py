@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from leveret import _core
 from leveret._base.clock import now
 from leveret._jobs.steps_format import (
     CATCHES,
@@ -38,12 +39,12 @@ class Answer:
     def __init__(self, client: Client, job: str, first_since: int, name: str, data: bytes) -> None:
         """Read how the job's wait stands."""
         self.client, self.job, self.data = client, job, data
-        self.gate = f"told {job}"
+        self.gate = _core.told_gate(job)
         self.key = first_told(name, first_since)
         self.counts: bool | None = None
         self._first = self.key
         self._earlier = 0
-        steps = f"job {job} {first_since}"
+        steps = _core.steps_gate(job, first_since)
         # The step comes last, because a large value ends the page.
         keys = [CATCHES, UNDOES, CAUGHT + name, f"{UNTIL}1 {name}", REFUSED + name, FAILED + name, STEP + name]
         kept = {"".join(key.partition(" ")[:2]): value for key, value, _, _ in client.read_entries(steps, keys)[0]}

@@ -10,6 +10,7 @@ import weakref
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, NamedTuple
 
+from leveret import _core
 from leveret._base.errors import BrokerUnavailable, ResultTimeout
 from leveret._base.job_ids import is_made
 from leveret._jobs.states import FINISHED
@@ -150,11 +151,15 @@ def _children(client: Client, states: dict[str, str]) -> dict[str, tuple[int, in
         gates.setdefault(gate.job, []).append(gate)
     counts: dict[str, tuple[int, int]] = {}
     for job, own in gates.items():
-        of_steps = (each for each in own if each.name.startswith("job "))
-        steps = max(of_steps, key=lambda each: int(each.name.rpartition(" ")[2]), default=None)
+        of_steps = (each for each in own if _core.kind_of_gate(each.name) is _core.GateKind.STEPS)
+        steps = max(of_steps, key=lambda each: _core.first_since_of_gate(each.name), default=None)
         if steps and (is_made(job) or not steps.sealed or states[job] in FINISHED):  # else those of an earlier job
-            groups = [each for each in own if each.owner == steps.name and each.name.startswith("ends ")]
-            counts[job] = sum(each.entries for each in groups), sum(each.most for each in groups)
+            groups = [
+                each
+                for each in own
+                if each.owner == steps.name and _core.kind_of_gate(each.name) is _core.GateKind.ENDS
+            ]
+            counts[job] = sum(each.entries for each in groups), sum(each.children for each in groups)
     return counts
 
 

@@ -1,6 +1,6 @@
 """What the gates of a job contain. Handlers write it, and the command line and the dashboard read it.
 
-src/gates/gates.hpp lists the gates. That of a job's steps has these entries, whose values are JSON objects:
+src/gates/names.hpp lists the gates. That of a job's steps has these entries, whose values are JSON objects:
 
 | key | value |
 | --- | --- |
@@ -37,6 +37,8 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
+from leveret import _core
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -66,7 +68,7 @@ CUT = "\tcut "
 AFTER_TIMEOUTS = "\tafter timeouts"
 UNSEEN_TIMER = "\tunseen timer"
 VERSION = "version"
-VERSIONS = "versions"
+VERSIONS = _core.gates_of_kind(_core.GateKind.VERSIONS)
 """The gate with an empty entry `N TASK` for each version above 1 with which a job has begun."""
 WAKE_UP = "\n~"
 """Follows the name in the key of an empty entry of `told ID`, by which an operator lets a job run without a value.
@@ -173,7 +175,7 @@ def entries(client: Client, gate: str, first: str = "", limit: int = 1000) -> It
 
 def sent_children(client: Client, group: str) -> Iterator[SentChildren]:
     """Yield the messages of a group in the order of the children."""
-    for _, value, _, _ in entries(client, f"sent {group}"):
+    for _, value, _, _ in entries(client, _core.sent_gate(group)):
         root, jobs, queue, task = value.decode().split(" ", 3)
         yield SentChildren(root, int(jobs), queue, task)
 
@@ -181,8 +183,10 @@ def sent_children(client: Client, group: str) -> Iterator[SentChildren]:
 def last_gates(client: Client, job: str) -> tuple[Gate | None, list[Gate]]:
     """Return the gate with the steps of the last job that had this id and steps, and those with its children's ends."""
     gates = client.read_gates(jobs=[job])
-    of_steps = [each for each in gates if each.name.startswith("job ")]
+    of_steps = [each for each in gates if _core.kind_of_gate(each.name) is _core.GateKind.STEPS]
     if not of_steps:
         return None, []
-    steps = max(of_steps, key=lambda gate: int(gate.name.rpartition(" ")[2]))
-    return steps, [each for each in gates if each.owner == steps.name and each.name.startswith("ends ")]
+    steps = max(of_steps, key=lambda gate: _core.first_since_of_gate(gate.name))
+    return steps, [
+        each for each in gates if each.owner == steps.name and _core.kind_of_gate(each.name) is _core.GateKind.ENDS
+    ]

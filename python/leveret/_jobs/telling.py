@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from leveret import _core
 from leveret._base.clock import now
 from leveret._base.drivers import callers_connection
 from leveret._base.errors import NotFound
@@ -96,7 +97,7 @@ class _Tell:
         data, client, job = self._written(value), self._outcomes.connection.client(), self._job
         if not self._is_unfinished(client):
             return None
-        client.keep_gate(f"told {job}", job, 0)
+        client.keep_gate(_core.told_gate(job), job, 0)
         since = _first_since(client, job)
         return Answer(client, job, now() if since is None else since, self._name, data)
 
@@ -122,7 +123,7 @@ class _Tell:
                 )
             return steps is not None and not steps.sealed
         if state in {"scheduled", "parked"}:  # it may not run for years
-            client.keep_gate(f"told {job}", job, max(0, client.look_up(job, starts=False).due - now()))
+            client.keep_gate(_core.told_gate(job), job, max(0, client.look_up(job, starts=False).due - now()))
         return state not in FINAL
 
 
@@ -168,4 +169,4 @@ def ended_children(outcomes: Outcomes, message: int, line: int) -> tuple[int, in
     steps, groups = last_gates(client, job)
     if steps is not None and steps.sealed and not is_made(job) and outcomes.look(message, line) is None:
         return 0, 0  # they belong to an earlier job with this id
-    return sum(each.entries for each in groups), sum(each.most for each in groups)
+    return sum(each.entries for each in groups), sum(each.children for each in groups)

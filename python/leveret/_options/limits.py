@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
+from leveret import _core
 from leveret._base.durations import milliseconds, seconds, seconds_of
 
 if TYPE_CHECKING:
@@ -150,10 +151,9 @@ def checked_limits(value: Any, name: str) -> tuple[Limit, ...]:
 
 
 def gates_of(limit: Limit, task: str) -> str:
-    """Return what the names of a limit's gates begin with: see `src/handlers/task_limit.hpp`."""
-    by, cost = (each and ("*" if limit.name else each) for each in (limit.key or limit.header or "", limit.cost))
-    per = "00" if limit.until else milliseconds(limit.per or 0, "per")
-    return f"limit {limit.name or task}\t{per}\t{by}{f' cost={cost}' if cost else ''}\t"
+    """Return what the names of a limit's gates begin with: see `src/gates/names.hpp`."""
+    per, by = milliseconds(limit.per or 0, "per"), limit.key or limit.header or ""
+    return _core.limit_gates(task, limit.name or "", per, bool(limit.until), by, limit.cost or "")
 
 
 def described_limits(limits: tuple[Limit, ...], function: Callable[..., Any]) -> dict[str, Any]:

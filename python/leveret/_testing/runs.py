@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
+from leveret import _core
 from leveret._base.job_ids import shown_id, split_id
 from leveret._handlers.ended_hooks import ENDED_TASK
 from leveret._handlers.handler import REJECTED, RETRY_AFTER, Handler, Verdict
@@ -345,10 +346,10 @@ class Runs:
         with self._changed:
             if wait.gate == wait.steps:
                 self._due[job] = wait.due
-            elif wait.gate.startswith("ends ") and self._started is not None:
+            elif _core.kind_of_gate(wait.gate) is _core.GateKind.ENDS and self._started is not None:
                 worker, sent = self._started
                 client = connection_of(handler.spec.app).client()
-                for message in sent_children(client, wait.gate.removeprefix("ends ")):
+                for message in sent_children(client, _core.group_of_gate(wait.gate)):
                     children = [shown_id(f"{message.root}/{line + 1}") for line in range(message.jobs)]
                     self._parents |= dict.fromkeys(children, job)
                     self._left.setdefault(job, []).extend(children)

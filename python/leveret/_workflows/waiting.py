@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
+from leveret import _core
 from leveret._base.errors import TimedOut, Waiting
 
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ _SOONEST, _LATEST = 1000, 3_600_000
 
 
 class Wait(NamedTuple):
-    """What a job waits for: `job_wait` of src/gates/gates.hpp, as `bindings/handlers.cpp` reads it."""
+    """What a job waits for: `job_wait` of src/gates/waits.hpp, as `bindings/handlers.cpp` reads it."""
 
     steps: str
     gate: str
@@ -47,7 +48,7 @@ def among(chosen: Wait, waits: Iterable[Wait], idle: int, now: int) -> Wait:
     """
     gates = {each[1:-1] for each in waits}
     unseen = [each for each in gates if each != chosen[1:-1] and each[0] != chosen.steps]
-    if not unseen or not any(each[0].startswith("told ") for each in gates):
+    if not unseen or not any(_core.kind_of_gate(each[0]) is _core.GateKind.TOLD for each in gates):
         return chosen
     return chosen._replace(due=min(chosen.due, now + min(max(idle // 4, _SOONEST), _LATEST)))
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 
+from leveret import _core
 from leveret._base.clock import now
 from leveret._base.durations import duration, milliseconds, moment
 from leveret._base.errors import ResultMismatch, TimedOut, Unsupported
@@ -116,7 +117,7 @@ def receive(steps: Steps, name: str, annotation: Any, timeout: Timeout, default:
 
 def _told(steps: Steps, name: str, annotation: Any, timeout: int) -> bytes:
     """Return what the job was told, or that the time is over, as a JSON object. Otherwise raise `Waiting`."""
-    gate = f"told {steps.run.id}"
+    gate = _core.told_gate(steps.run.id)
     first, behind = first_told(name, steps.run.first_since), f"{name}\x0b"
     stored = steps.journal.find(f"{UNTIL}1 {name}")
     latest = stored or earliest()  # `tell` decides by the stored time

@@ -4,6 +4,7 @@ from contextlib import suppress
 from typing import Any
 
 import leveret
+from leveret import _core
 from leveret._admin.steps import steps_gate
 from leveret._base.job_ids import split_id
 from leveret._jobs.steps_format import STEP, WAKE_UP, entries
@@ -45,7 +46,7 @@ class Abandoned(leveret.Middleware):
             self._leave_out(left, marker(end), process.flows or job.queue)
             if left and end.state == states.FAILURE and "errbacks" not in done:
                 self._call_back(left, root, end)
-        for key, order, _, _ in entries(client, f"told {own}", _walking.ORDER) if "part" in chain else ():
+        for key, order, _, _ in entries(client, _core.told_gate(own), _walking.ORDER) if "part" in chain else ():
             if WAKE_UP not in key and (walker := decoded(order.decode()).get("walker")):
                 with suppress(leveret.NotFound):  # it was purged too
                     native.job(walker).tell(chain["id"], marker(end))

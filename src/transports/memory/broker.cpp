@@ -248,7 +248,7 @@ publish_outcome accept(connection& c, message m, unix_ms now, touched_queues& to
   if (asks_for_turn(m)) {
     gate_changes joining;
     joining.parked.push_back(waiting_for_turn(m));
-    change_gates(c, std::move(joining), now, touched);
+    change_gates(c, joining, now, touched);
   } else if (b.ids.insert(id_key(m)).second) {
     store(b, *q, std::move(m), now, true);
     touched.add(*q);

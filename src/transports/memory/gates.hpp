@@ -1,5 +1,4 @@
-/// The gates of the memory transport, which are the reference for other stores. gates/gates.hpp has the rules. All
-/// functions need the broker's mutex.
+/// The gates of the memory transport. src/gates/ has the rules. All functions need the broker's mutex.
 #pragma once
 
 #include <cstdint>
@@ -10,7 +9,7 @@
 #include <utility>
 #include <vector>
 
-#include "gates/gates.hpp"
+#include "gates/rows.hpp"
 #include "transports/transport.hpp"
 
 namespace leveret::core::memory {
@@ -21,37 +20,25 @@ struct queue;
 struct stored;
 class touched_queues;
 
-struct held_permit {
-  permit_holder holder;
-  unix_ms rests_until = 0;
-  std::int64_t cost = 1;
-};
-
 struct gate {
-  std::string job;
-  std::string owner;
-  unix_ms expires = 0;  // 0: it has no lifetime of its own now
+  gate_row saved;
   std::map<std::string, gate_entry> entries;
-  std::uint64_t failed = 0;
-  bool sealed = false;
-  std::uint32_t most = 0;
-  std::map<std::string, held_permit> held;       // by ticket
-  std::multimap<unix_ms, std::int64_t> resting;  // how many permits rest until each time
-  std::int64_t held_cost = 0;                    // the sums of these two
-  std::int64_t resting_cost = 0;
+  std::map<std::string, permit_row> held;                            // by ticket
+  std::map<std::pair<unix_ms, std::int64_t>, std::int64_t> resting;  // the counts, by `rests_until` and key
   std::set<std::uint64_t> waiting;                              // for a permit, by their numbers in `gates::parked`
   std::set<std::uint64_t> ahead;                                // some of these
   std::map<job_priority, std::set<std::uint64_t>> by_priority;  // all of these
-  permit_order order;
 
-  void add_rest(unix_ms until, std::int64_t cost) {
-    resting.emplace(until, cost);
-    resting_cost += cost;
+  /// A purge removes waiting messages without the rules, so they are counted here.
+  [[nodiscard]] gate_row row() const {
+    gate_row g = saved;
+    g.waiting = static_cast<std::int64_t>(waiting.size());
+    return g;
   }
-  void begin_wait(std::uint64_t number, const gate_condition& until) {
+  void begin_wait(std::uint64_t number, const permit_wait& wait) {
     waiting.insert(number);
-    if (until.entries == 1) ahead.insert(number);
-    by_priority[until.priority()].insert(number);
+    if (wait.ahead) ahead.insert(number);
+    by_priority[wait.priority].insert(number);
   }
   void end_wait(std::uint64_t number) {
     waiting.erase(number);
@@ -60,12 +47,9 @@ struct gate {
   }
 };
 
-struct parked_job {
-  std::string job;
-  unix_ms since = 0;
-  gate_condition until;
-  std::string ticket;
-  queue* in = nullptr;
+/// It stays until its message has left the delayed ones.
+struct parked_job : parked_row {
+  memory::queue* in = nullptr;
   std::multimap<unix_ms, std::unique_ptr<stored>>::iterator place;  // among the queue's delayed messages
 };
 
@@ -83,9 +67,10 @@ struct gates {
   std::set<std::pair<std::string, std::uint64_t>> conditions;  // by gate
   std::map<std::string, staged_group> staged;
   std::uint64_t last_parked = 0;
+  std::int64_t last_key = 0;  // of gates and permits
 };
 
-gate_answer change_gates(connection& c, gate_changes changes, unix_ms now, touched_queues& touched);
+gate_answer change_gates(connection& c, const gate_changes& changes, unix_ms now, touched_queues& touched);
 /// Puts the entries for a result of children.
 void note_ends(connection& c, const result_chunk& chunk, unix_ms now, touched_queues& touched);
 [[nodiscard]] std::vector<gate_info> read_gates(broker& b, const gate_query& query, unix_ms now);

@@ -356,7 +356,7 @@ class memory_transport final : public database_transport {
 
   void change_gates(gate_changes changes, reply<gate_answer> then) override {
     ask("change gates", std::move(then),
-        [&](unix_ms now, auto& touched) { return memory::change_gates(*c_, std::move(changes), now, touched); });
+        [&](unix_ms now, auto& touched) { return memory::change_gates(*c_, changes, now, touched); });
   }
 
   void read_gates(gate_query query, reply<std::vector<gate_info>> then) override {

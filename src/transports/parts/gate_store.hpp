@@ -1,9 +1,10 @@
-/// Parks jobs, and keeps their steps. gates/gates.hpp has the rules.
+/// Parks jobs, and keeps their steps. src/gates/ has the rules.
 #pragma once
 
 #include <vector>
 
-#include "gates/gates.hpp"
+#include "gates/commands.hpp"
+#include "gates/queries.hpp"
 #include "transports/parts/part.hpp"
 
 namespace leveret::core::parts {

@@ -4,7 +4,7 @@
 #include <cstdint>
 #include <vector>
 
-#include "gates/gates.hpp"
+#include "gates/waits.hpp"
 #include "transports/parts/control.hpp"
 #include "transports/parts/dead_jobs.hpp"
 #include "transports/parts/part.hpp"

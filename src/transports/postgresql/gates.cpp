@@ -9,6 +9,7 @@
 #include <utility>
 
 #include "base/faults.hpp"
+#include "gates/stored_form.hpp"
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "transports/postgresql/client/gate_rows.hpp"
@@ -69,7 +70,7 @@ array opening_row(const std::optional<group_opening>& opening) {
 
 statement changes_statement(requests& server, session& db, const gate_changes& changes) {
   declare_queues(changes, db);
-  const bool sets_number = !changes.entries.empty() && is_numbers_gate(changes.entries.front().gate);
+  const bool sets_number = !changes.numbers.empty();
   if (const maybe_failure why = sets_number ? db.lacks_keys("set a limit") : std::nullopt) throw unsupported(why->text);
   if (const std::string why = cannot_count_costs(&changes, db, server.at()); !why.empty()) throw unsupported(why);
   const unix_ms now = server.events().wall();
@@ -118,14 +119,16 @@ std::vector<gate_info> gates_of(const rows& found) {
                        each.count(3),
                        each.count(4),
                        each.flag(5),
-                       static_cast<std::uint32_t>(each.count(6)),
+                       0,
                        each.count(7),
                        each.count(8),
                        {},
                        columns > 13 ? time_of(each.view(13)) : 0,
+                       0,
                        columns > 15 ? each.count(15) : 0,
                        columns > 15 ? each.count(16) : 0,
                        columns > 15 ? time_of(each.view(17)) : 0});
+      read_most(each.view(0), each.number(6), gates.back());
     }
     if (!each.is_null(9)) gates.back().holders.push_back({each.text(9), each.text(10), each.text(11), each.number(12)});
   }

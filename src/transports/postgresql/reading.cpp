@@ -8,6 +8,7 @@
 #include <string_view>
 #include <utility>
 
+#include "gates/stored_form.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
 #include "transports/place_at_gate.hpp"
@@ -114,14 +115,14 @@ std::optional<message_page> list_messages(session& db, const browse_query& query
 
 /// Corrects the count of v1_parked, which knows neither priorities nor costs.
 void count_place(session& db, std::int64_t msg, browsed_message& parked) {
-  if (!parked.jobs_before || parked.until.gate.empty()) return;
+  if (!parked.jobs_before || parked.until.permit() == nullptr) return;
   const std::optional<rows> kinds =
       db.call_newer("v1_place_at_gate", {parked.until.gate, msg, place_at_gate::kCounted});
   if (!kinds || kinds->size() == 0) return;
   place_at_gate place(parked);
   for (const row& each : *kinds)
-    place.add({{}, each.count(0), {}, each.text(1)}, each.number(2), each.count(3), each.count(4));
-  place.finish({static_cast<std::uint32_t>(kinds->first().count(5))});
+    place.add(read_permit_wait({each.count(0), {}, each.text(1)}), each.number(2), each.count(3), each.count(4));
+  place.finish(read_permit_order(kinds->first().number(5)));
 }
 
 /// As `list_messages`.
@@ -139,7 +140,7 @@ std::optional<message_page> list_parked(session& db, const browse_query& query, 
     bytes += each.number(1);
     browsed_message& entry = page.entries.emplace_back();
     entry.cursor = std::to_string(each.number(0));
-    entry.until = {each.text(2), each.count(3), each.text(4), each.text(5)};
+    entry.until = read_wait(each.text(2), {each.count(3), each.text(4), each.text(5)}, has_permits(each.text(2)));
     if (!each.is_null(6)) entry.jobs_before = each.count(6);
     entry.more_before = each.flag(7);
     count_place(db, each.number(0), entry);
@@ -193,7 +194,7 @@ browsed_message read_found(const row& from) {
                                   : message_state::ready;
   (one.state == message_state::running ? one.holder_gone : one.more_before) = from.flag(10);
   if (!from.is_null(11)) one.jobs_before = from.count(11);
-  one.until = {from.text(12), from.count(13), from.text(14), from.text(15)};
+  one.until = read_wait(from.text(12), {from.count(13), from.text(14), from.text(15)}, has_permits(from.text(12)));
   one.holder = from.number(16);
   one.holder_name = from.text(17);
   return one;

@@ -39,11 +39,11 @@ void add_gates(gate_changes& all, const settlement& s, const message& from) {
   append_all(all.entries, own.entries);
   append_all(all.sealed, own.sealed);
   append_all(all.finished, own.finished);
-  append_all(all.returned, own.returned);
+  append_all(all.permit_changes, own.permit_changes);
   append_all(all.parked, own.parked);
   if (own.parked.empty() || !is_unique_id(from.id)) return;
   const parked_message& first = own.parked.front();
-  gate_entry marker{parked_gate(from), first.ticket.empty() ? first.msg.id : first.ticket, {}};
+  gate_entry marker{parked_gate(from), first.until.permit() == nullptr ? first.msg.id : first.acquire.ticket, {}};
   for (const parked_message& each : own.parked) marker.value.append(each.job).push_back('\n');
   all.kept.push_back({marker.gate, from.id, {}, kParkedMarkerTtl});
   all.entries.push_back(std::move(marker));

@@ -1,11 +1,13 @@
 // The names of gates, and the texts that are stored in them and in headers.
-#include "gates/gates.hpp"
-
 #include <gtest/gtest.h>
 
+#include <chrono>
 #include <string>
 #include <tuple>
 #include <vector>
+
+#include "gates/commands.hpp"
+#include "gates/stored_form.hpp"
 
 namespace leveret::core::gates_test {
 namespace {
@@ -26,6 +28,54 @@ TEST(gates, the_reply_address_of_a_group_leads_to_its_ends) {
   EXPECT_EQ(group_of_gate(ends_gate("g")), "g");
   for (const char* other : {"", "gate", "reply-gate:g"}) EXPECT_FALSE(is_group_reply(other)) << other;
   for (const std::string& other : {sent_gate("g"), told_gate("g"), std::string()}) EXPECT_EQ(group_of_gate(other), "");
+}
+
+TEST(gates, limits_have_the_names_that_earlier_releases_store) {
+  using std::chrono::milliseconds;
+  EXPECT_EQ(limit_gates("t", {}), "limit t\t0\t\t");
+  EXPECT_EQ(limit_gates("t", {"api", {}, true, "customer", "tokens"}), "limit api\t00\t* cost=*\t");
+  EXPECT_EQ(turn_gate("q", "k"), "order q\t00\t*\tk");
+  const std::string gate = gate_of_key(limit_gates("a task", {"", milliseconds(500), false, "by", "n"}), "a key");
+  EXPECT_EQ(gate, "limit a task\t500\tby cost=n\ta key");
+  EXPECT_EQ(numbers_gate(gate), "numbers a task\t500\tby cost=n\t");
+  EXPECT_EQ(numbers_gate(turn_gate("q", "k")), "");
+
+  const limit_name read = read_limit_name(gate);
+  EXPECT_EQ(std::tuple(read.name, read.per.count(), read.until_end, read.by, read.cost),
+            std::tuple("a task", 500, false, "by", "n"));
+  EXPECT_EQ(key_of_gate(gate), "a key");
+  EXPECT_EQ(limit_of_numbers(numbers_gate(gate)), limit_of_gate(gate));
+  EXPECT_EQ(read_limit_name(gates_named_like(gate)).name, "a task");
+  EXPECT_TRUE(read_limit_name(turn_gate("q", "k")).until_end);
+}
+
+TEST(gates, waits_have_the_columns_that_earlier_releases_store) {
+  const auto expect = [](const gate_condition& until, const stored_wait& wanted) {
+    const gate_condition read = read_wait("g", wanted, until.permit() != nullptr);
+    EXPECT_EQ(read.what.index(), until.what.index());
+    for (const stored_wait& got : {stored_form(until), stored_form(read)}) {
+      EXPECT_EQ(std::tie(got.entries, got.from, got.to), std::tie(wanted.entries, wanted.from, wanted.to));
+    }
+  };
+  expect({"g", timer_wait{}}, {});
+  expect({"g", signal_wait{"7", "high"}}, {0, "7", "high"});
+  expect({"g", children_wait{1}}, {1});
+  expect({"g", permit_wait{}}, {});
+  expect({"g", permit_wait{7, job_priority::high}}, {0, "7", "high"});
+  expect({"g", permit_wait{1, job_priority::low, true}}, {1, "", "low"});
+}
+
+TEST(gates, numbers_and_permits_have_the_columns_that_earlier_releases_store) {
+  const gate_entry one = stored_form(set_limit{"limit t\t0\tby\t", "*", 5}).entry;
+  EXPECT_EQ(std::tuple(one.gate, one.key, one.value, one.failed), std::tuple("numbers t\t0\tby\t", "=*", "5", true));
+  EXPECT_EQ(read_set_limit(one).key, "*");
+  const gate_entry all = stored_form(set_limit{"limit t\t0\tby\t", {}, {}}).entry;
+  EXPECT_EQ(std::tuple(all.key, all.value), std::tuple("*", ""));
+  EXPECT_EQ(stored_queue_and_count("q", 1), "q");
+  EXPECT_EQ(stored_queue_and_count("q", 30), "q\t30");
+  EXPECT_EQ(stored_seal(true, {7, static_cast<job_priority>(2)}), 75);
+  for (int stored = 0; stored < 80; ++stored)
+    EXPECT_EQ(stored_seal(read_seal(stored).first, read_seal(stored).second), stored);
 }
 
 TEST(gates, a_message_of_children_is_read_as_it_was_written) {

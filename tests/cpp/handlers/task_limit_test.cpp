@@ -13,7 +13,7 @@
 #include "codec/scanner.hpp"
 #include "cpp/support/handler_call.hpp"
 #include "cpp/support/invalid.hpp"
-#include "gates/gates.hpp"
+#include "gates/commands.hpp"
 
 namespace leveret::core::task_limit_test {
 namespace {

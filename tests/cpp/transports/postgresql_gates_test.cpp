@@ -64,12 +64,11 @@ core::parked_message waiting(const std::string& queue, core::gate_condition unti
 }
 
 core::parked_message limited(const std::string& queue, const std::string& gate) {
-  core::parked_message p = waiting(queue, {gate});
+  core::parked_message p = waiting(queue, {gate, core::permit_wait{}});
   p.msg.due = core::kNeverDue;
   p.msg.reply = core::reply_of_group("all");
-  p.ticket = p.msg.id;
-  p.most = 2;
-  p.msg.headers.push_back({core::kHeaderPermit, core::permits_text({p.ticket, queue, {gate}})});
+  p.acquire = {p.msg.id, 2};
+  p.msg.headers.push_back({core::kHeaderPermit, core::permits_text({p.acquire.ticket, queue, {gate}})});
   return p;
 }
 
@@ -96,7 +95,7 @@ class postgresql_gates : public testing::Test {
 TEST_F(postgresql_gates, a_job_that_is_parked_while_its_gate_is_created_and_filled_leaves) {
   one_.declare("jobs");
   for (const char* const table : {"delayed", "entry"}) slow_down(url_, table);
-  const core::parked_message p = waiting("jobs", {"told a", 1});
+  const core::parked_message p = waiting("jobs", {"told a", core::children_wait{1}});
   gate_changes telling;
   telling.kept = {{"told a", "a"}};
   telling.entries = {{"told a", "answer", "yes"}};
@@ -107,7 +106,7 @@ TEST_F(postgresql_gates, a_job_that_is_parked_while_its_gate_is_created_and_fill
 TEST_F(postgresql_gates, a_job_that_is_parked_while_it_is_cancelled_leaves) {
   one_.declare("jobs");
   for (const char* const table : {"delayed", "cancelled"}) slow_down(url_, table);
-  const core::parked_message p = waiting("jobs", {"told a", 1});
+  const core::parked_message p = waiting("jobs", {"told a", core::children_wait{1}});
   at_the_same_time([&] { change(one_, parking(p)); }, [&] { cancel(two_, p.job); });
   EXPECT_EQ(one_.queue("jobs").ready, 1u);
 }
@@ -136,7 +135,7 @@ TEST_F(postgresql_gates, no_children_are_let_out_after_the_cancellation_of_their
 
 // The conformance tests of lifetimes move a clock, which a server does not allow.
 TEST_F(postgresql_gates, gates_staged_children_and_keys_get_their_lifetimes) {
-  core::parked_message p = waiting("jobs", {"job kept", 1});
+  core::parked_message p = waiting("jobs", {"job kept", core::children_wait{1}});
   const core::claim id{core::held_until::end, core::wall_clock_now() + kDay, p.job, "id:a"};
   p.msg.headers.push_back({core::kHeaderClaim, core::claim_text(id)});
   const core::parked_message once = limited("jobs", "limit a");
@@ -155,13 +154,13 @@ TEST_F(postgresql_gates, gates_staged_children_and_keys_get_their_lifetimes) {
   EXPECT_EQ(days("once WHERE key = 'id:a'"), "2");
 
   gate_changes returning;
-  returning.returned = {{"limit a", once.ticket, 0, std::chrono::hours(72)}};
+  returning.permit_changes = {core::release_permit{"limit a", once.acquire.ticket, 0, std::chrono::hours(72)}};
   change(one_, returning);
   EXPECT_EQ(days("gate WHERE name = 'limit a'"), "3");
 }
 
 TEST_F(postgresql_gates, the_copy_of_a_cancellation_keeps_its_time_and_frees_no_id) {
-  core::parked_message later = waiting("jobs", {"told a/1", 1});
+  core::parked_message later = waiting("jobs", {"told a/1", core::children_wait{1}});
   later.job = "a/1";
   later.since = 1001;
   change(one_, parking(later));
@@ -180,7 +179,8 @@ void serve(session& s, std::atomic<int>& failures) {
     core::settlement end;
     end.token = d.token;
     end.results = {{job.substr(0, job.rfind('/')), d.msg.reply, 1, 1, "{\"line\":1,\"result\":1}\n"}};
-    end.changed_gates().returned = {{held.gates.at(0), held.ticket, 0, std::chrono::milliseconds(d.token % 3)}};
+    end.changed_gates().permit_changes = {
+        core::release_permit{held.gates.at(0), held.ticket, 0, std::chrono::milliseconds(d.token % 3)}};
     s.transport().settle({end}, [&failures](const std::vector<core::settle_outcome>& outcomes) {
       if (outcomes.at(0).status != core::settle_status::settled) ++failures;
     });
@@ -199,7 +199,7 @@ void park_cancel_and_purge(const std::string& url, unsigned seed) {
     gate_changes changes;
     while (changes.parked.size() < kJobsOfATurn) changes.parked.push_back(limited("jobs", some_limit()));
     changes.parked.push_back(limited("purged", some_limit()));
-    changes.parked.push_back(waiting("others", {"ends all", 1'000'000}));
+    changes.parked.push_back(waiting("others", {"ends all", core::children_wait{1'000'000}}));
     changes.parked.back().msg.due = core::wall_clock_now() + static_cast<core::unix_ms>(random() % 50);
     change(s, changes);
     cancel(s, changes.parked.at(random() % kJobsOfATurn).job);

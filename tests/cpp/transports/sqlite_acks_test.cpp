@@ -116,7 +116,7 @@ TEST_F(acks, wait_for_nothing_when_they_change_gates) {
   subscription c(s, "q", messages(100));
   settlement with_gates;
   with_gates.token = c.next().token;
-  with_gates.changed_gates().returned.push_back({"limit", "ticket"});
+  with_gates.changed_gates().permit_changes.emplace_back(core::release_permit{"limit", "ticket"});
   EXPECT_EQ(s.settle(std::move(with_gates)).status, settle_status::settled);
 }
 

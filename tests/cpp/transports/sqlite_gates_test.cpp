@@ -96,14 +96,15 @@ struct file {
       message m = make_message("q", R"({"id":")" + name + "\"}\n", "m" + name);
       m.due = kNeverDue;
       m.headers = {{kHeaderPermit, permits_text({name, "q", {"limit"}})}};
-      changes.parked.push_back({m, name, 0, {"limit"}, name, most});
+      changes.parked.push_back({m, name, 0, {"limit", permit_wait{}}, {name, most}});
     }
     change(changes);
   }
   void give_back(int first, int count, unix_ms rest = 0) {
     gate_changes changes;
     for (int i = first; i < first + count; ++i) {
-      changes.returned.push_back({"limit", std::to_string(i), 0, std::chrono::milliseconds(rest)});
+      changes.permit_changes.emplace_back(
+          core::release_permit{"limit", std::to_string(i), 0, std::chrono::milliseconds(rest)});
     }
     change(changes);
   }
@@ -304,7 +305,7 @@ void make_sample(const std::string& path) {
   changes.kept = {{"steps", "asleep"}};
   changes.entries = {{"steps", "key", "1"}};
   changes.staged = {{"group", 0, make_message("q", "1\n")}};
-  changes.parked = {{make_message("q", "1\n"), "asleep", 0, {"steps", 2}}};
+  changes.parked = {{make_message("q", "1\n"), "asleep", 0, {"steps", children_wait{2}}}};
   changes.parked[0].msg.due = db.now + kDay;
   db.change(changes);
   db.park(0, 5, 2);

@@ -203,9 +203,9 @@ struct side {
 };
 
 parked_message limited(const std::string& job, std::uint32_t most) {
-  parked_message p{make_message(kPermitQueue, job + "\n"), job, 0, {kLimit}, "ticket " + job, most};
+  parked_message p{make_message(kPermitQueue, job + "\n"), job, 0, {kLimit, permit_wait{}}, {"ticket " + job, most}};
   p.msg.due = kNeverDue;
-  p.msg.headers.push_back({kHeaderPermit, permits_text({p.ticket, "q", {kLimit}})});
+  p.msg.headers.push_back({kHeaderPermit, permits_text({p.acquire.ticket, "q", {kLimit}})});
   return p;
 }
 

@@ -438,12 +438,12 @@ TEST_F(limits, lost_deliveries_that_wait_to_be_parked_are_not_settled) {
 TEST_F(limits, a_copy_of_a_message_that_has_ended_gives_its_permit_back) {
   deploy({{"t", kOne}});
   worker_process& worker = start_worker();
-  parked_message p{{}, "copy/1", 0, {"limit t\t0\t\t"}, "ticket", 1};
+  parked_message p{{}, "copy/1", 0, {"limit t\t0\t\t", permit_wait{}}, {"ticket", 1}};
   p.msg.id = "copy";
   p.msg.queue = kPermitQueue;
   p.msg.due = kNeverDue;
   p.msg.data = body(lines("t", "a"));
-  p.msg.headers.push_back({kHeaderPermit, permits_text({p.ticket, kQueue, {p.until.gate}})});
+  p.msg.headers.push_back({kHeaderPermit, permits_text({p.acquire.ticket, kQueue, {p.until.gate}})});
   for (int i = 0; i < 2; ++i) {
     gate_changes changes;
     changes.parked = {p};

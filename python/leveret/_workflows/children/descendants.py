@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from leveret import _core
 from leveret._base.clock import now
 from leveret._base.job_ids import is_made
 from leveret._jobs.steps_format import SPARED, entries
@@ -47,13 +48,17 @@ def unfinished_groups(client: Client, jobs: Mapping[str, int]) -> Iterator[tuple
         # The gate of a job that has returned is sealed, and no cancellation reaches its children.
         steps = {
             gate.job: gate
-            for gate in sorted((each for each in gates if each.name.startswith("job ")), key=_first_since)
+            for gate in sorted(
+                (each for each in gates if _core.kind_of_gate(each.name) is _core.GateKind.STEPS), key=_first_since
+            )
             if _first_since(gate) <= page[gate.job][0]
         }
         owners = {gate.name for gate in steps.values() if not gate.sealed}
-        for group in (each for each in gates if each.name.startswith("ends ") and each.owner in owners):
+        for group in (
+            each for each in gates if _core.kind_of_gate(each.name) is _core.GateKind.ENDS and each.owner in owners
+        ):
             top = page[group.job][1]
-            if group.entries < group.most:
+            if group.entries < group.children:
                 yield top, group
             elif group.failed:
                 parents += [(child, time, top) for child, time in _cancelled_with(client, group)]
@@ -62,7 +67,7 @@ def unfinished_groups(client: Client, jobs: Mapping[str, int]) -> Iterator[tuple
 def await_descendants(run: Run, jobs: Mapping[str, int]) -> None:
     """Raise `Waiting` while jobs below cancelled ones go on, because the handler may undo their work."""
     for _, group in unfinished_groups(run.client, jobs):
-        raise run.waiting("for its cancelled children", now() + _POLL_INTERVAL, group.name, group.most)
+        raise run.waiting("for its cancelled children", now() + _POLL_INTERVAL, group.name, group.children)
 
 
 def ancestors(client: Client, jobs: Sequence[str]) -> dict[str, set[str]]:
@@ -72,10 +77,10 @@ def ancestors(client: Client, jobs: Sequence[str]) -> dict[str, set[str]]:
     while unread:
         page, unread = unread[:_PAGE], unread[_PAGE:]
         for gate in client.read_gates(jobs=page):
-            if gate.name.startswith("ends ") and gate.entries - gate.failed < gate.most:
+            if _core.kind_of_gate(gate.name) is _core.GateKind.ENDS and gate.entries - gate.failed < gate.children:
                 # A chosen id may belong to another job when the child has finished.
                 ended = {child for child, _, failed, _ in entries(client, gate.name) if not (failed and is_made(child))}
-                children = {child for child, _ in each_child(client, gate.name.removeprefix("ends "))} - ended
+                children = {child for child, _ in each_child(client, _core.group_of_gate(gate.name))} - ended
                 unread += [child for child in children if child not in given and child not in parents]
                 parents.update(dict.fromkeys(children, gate.job))
 
@@ -99,11 +104,11 @@ def generations(client: Client, jobs: Sequence[str]) -> list[list[str]]:
 def spared_groups(client: Client, groups: Sequence[str]) -> Iterator[str]:
     """Yield those groups of children that their parents have started to undo something."""
     for start in range(0, len(groups), _PAGE):
-        gates = client.read_gates([f"ends {each}" for each in groups[start : start + _PAGE]])
-        catches = client.read_gates([_catch_gate(gate.owner) for gate in gates]) if gates else []
+        gates = client.read_gates([_core.ends_gate(each) for each in groups[start : start + _PAGE]])
+        catches = client.read_gates([_core.catch_gate(gate.owner) for gate in gates]) if gates else []
         undoing = {each.owner for each in catches if each.sealed}
         for gate in gates:
-            group = gate.name.removeprefix("ends ")
+            group = _core.group_of_gate(gate.name)
             if gate.owner in undoing and client.read_entries(gate.owner, [SPARED + group])[0]:
                 yield group
 
@@ -111,10 +116,14 @@ def spared_groups(client: Client, groups: Sequence[str]) -> Iterator[str]:
 def cancel_unless_spared(client: Client, job: str, steps: str) -> None:
     """Cancel the children of a job that is cancelled or has expired, except those of an undo. `steps` is its gate."""
     gates = client.read_gates(jobs=[job])
-    if not any(gate.name == _catch_gate(steps) and gate.sealed for gate in gates):
+    if not any(gate.name == _core.catch_gate(steps) and gate.sealed for gate in gates):
         client.cancel_children([job])
         return
-    own = {each.name.removeprefix("ends "): each for each in gates if each.owner == steps and each.name[:5] == "ends "}
+    own = {
+        _core.group_of_gate(each.name): each
+        for each in gates
+        if each.owner == steps and _core.kind_of_gate(each.name) is _core.GateKind.ENDS
+    }
     for group in own.keys() - spared_groups(client, [*own]):
         ended = {child for child, _, _, _ in entries(client, own[group].name)}
         unfinished = [child for child, _ in each_child(client, group) if child not in ended]
@@ -127,13 +136,8 @@ def cancelled_children(client: Client, group: Gate) -> Iterator[tuple[str, int]]
     return ((child, time) for child, end, has_failed, time in ends if has_failed and _CANCELLED in end)
 
 
-def _catch_gate(steps: str) -> str:
-    """Do what `catch_gate` of src/gates/gates.hpp does."""
-    return f"catch {steps.removeprefix('job ')}"
-
-
 def _first_since(steps: Gate) -> int:
-    return int(steps.name.rpartition(" ")[2])
+    return _core.first_since_of_gate(steps.name)
 
 
 def _cancelled_with(client: Client, group: Gate) -> Iterator[tuple[str, int]]:

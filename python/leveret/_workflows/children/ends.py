@@ -8,6 +8,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
+from leveret import _core
 from leveret._base.errors import NotFound
 from leveret._jobs.steps_format import sent_children
 
@@ -45,7 +46,7 @@ def read_ends(client: Client, group: str, name: str) -> Iterator[End]:
     children = each_child(client, group)
     asked: dict[str, tuple[str, str]] = {}
     while asked := asked | dict(islice(children, _PAGE - len(asked))):
-        page, _ = client.read_entries(f"ends {group}", list(asked))
+        page, _ = client.read_entries(_core.ends_gate(group), list(asked))
         if not page or page[-1][0] != list(asked)[len(page) - 1]:
             raise NotFound(f'cannot read the ends of the children "{name}": the store has lost some of them')
         for key, value, failed, _ in page:
@@ -54,7 +55,7 @@ def read_ends(client: Client, group: str, name: str) -> Iterator[End]:
 
 def read_few(client: Client, group: str, children: int, only: tuple[str, str] | None) -> list[End] | None:
     """Return the ends in the order sent, if all children have ended and one page has them."""
-    page = {key: (failed, value) for key, value, failed, _ in client.read_entries(f"ends {group}")[0]}
+    page = {key: (failed, value) for key, value, failed, _ in client.read_entries(_core.ends_gate(group))[0]}
     if len(page) < children:
         return None
     in_order = each_child(client, group) if only is None else ((key, only) for key in page)

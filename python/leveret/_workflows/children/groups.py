@@ -180,7 +180,7 @@ class Group:
         self.name = name
         self.children = stored.children
         self._group = stored.group
-        self._gate = f"ends {stored.group}"
+        self._gate = _core.ends_gate(stored.group)
         self._is_new = is_new
         self._until, self._only = stored.until, stored.only
         self._few: list[End] | None = None
@@ -301,7 +301,7 @@ class Group:
         """Use ends that cannot change any more, and return a gate that has them."""
         self._few = ends
         failed = sum(end.failed for end in ends)
-        return Gate(self._gate, self._run.id, self._run.gate, len(ends), failed, sealed=True, most=len(ends))
+        return Gate(self._gate, self._run.id, self._run.gate, len(ends), failed, sealed=True, children=len(ends))
 
     def _read_gate(self) -> Gate:
         found = self._run.client.read_gates(names=[self._gate])

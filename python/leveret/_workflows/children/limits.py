@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
+from leveret import _core
 from leveret._types.annotations import signature_of
 
 if TYPE_CHECKING:
@@ -78,8 +79,8 @@ def _ancestors(run: Run) -> Iterator[tuple[str, Any, _Line]]:
     """Yield a name, the `Spec` and the line of the job's parent and of those above it, until one has finished."""
     client = run.client
     message = client.look_up(run.id, starts=False).message
-    while message and (reply := message.get("reply", "")).startswith("gate:"):
-        groups = client.read_gates([f"ends {reply.removeprefix('gate:')}"])
+    while message and _core.is_group_reply(reply := message.get("reply", "")):
+        groups = client.read_gates([_core.gate_of_reply(reply)])
         if not groups or not (message := (parent := client.look_up(groups[0].job, starts=False)).message):
             return
         line = msgspec.json.decode(parent.line, type=_Line)

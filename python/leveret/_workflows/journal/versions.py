@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from leveret import _core
 from leveret._base.clock import now
 from leveret._base.errors import Reject, RetryAfter
 from leveret._jobs.steps_format import RETURNED, VERSION, VERSIONS, entries, read_step
@@ -65,7 +66,7 @@ class Version:
         run.mistakes.add(Mistake.newer_version)
         # A replay, or a newer worker that has run the job, changes the key. So the patience begins again.
         others = sum(not key.startswith(RETURNED) for key, _, _, _ in entries(run.client, run.gate))
-        told = sum(gate.entries for gate in run.client.read_gates([f"told {run.id}"]))
+        told = sum(gate.entries for gate in run.client.read_gates([_core.told_gate(run.id)]))
         key = f"{RETURNED}{run.since} {run.job.retry_count} {others + told}"
         until = b'{"until":%d}' % (now() + _PATIENCE)
         left = read_step(run.client.keep_entry(run.gate, run.id, key, until) or until).until - now()

@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "codec/child_ends.hpp"
+#include "gates/stored_form.hpp"
 #include "transports/postgresql/client/message_rows.hpp"
 
 namespace leveret::core::postgresql {
@@ -22,10 +23,14 @@ void declare_queues(const gate_changes& changes, session& db) {
 
 std::string cannot_count_costs(const gate_changes* changes, session& db, const address& at) {
   // Upgrades the schema if it may. One of an earlier release ignores the priorities.
-  const auto has_priority = [](const parked_message& p) { return !p.ticket.empty() && !p.until.to.empty(); };
+  const auto has_priority = [](const parked_message& p) {
+    return p.until.permit() != nullptr && p.until.permit()->priority != job_priority::normal;
+  };
   if (changes != nullptr && std::any_of(changes->parked.begin(), changes->parked.end(), has_priority))
     static_cast<void>(db.lacks_keys({}));
-  const auto has_cost = [](const parked_message& p) { return !p.ticket.empty() && p.until.cost() != 1; };
+  const auto has_cost = [](const parked_message& p) {
+    return p.until.permit() != nullptr && p.until.permit()->cost != 1;
+  };
   if (changes == nullptr || std::none_of(changes->parked.begin(), changes->parked.end(), has_cost) ||
       db.counts_costs()) {
     return {};
@@ -40,13 +45,19 @@ void gate_rows::add(const gate_changes& changes, unix_ms now) {
   for (const gate_entry& each : changes.entries) add_entry(entries_, next_ref_++, each);
   for (const std::string& gate : changes.sealed) sealed_.add(gate);
   for (const std::string& gate : changes.finished) finished_.add(gate);
-  for (const returned_permit& back : changes.returned) {
-    returned_.add_row(back.gate, back.ticket, std::int64_t{back.most}, std::int64_t{back.rest.count()}, std::int64_t{0},
-                      std::int64_t{back.hold.count()});
+  for (const set_limit& each : changes.numbers) {
+    const stored_number number = stored_form(each);
+    add_kept_gate(kept_, number.gate);
+    add_entry(entries_, next_ref_++, number.entry);
+  }
+  for (const permit_change& each : changes.permit_changes) {
+    const stored_change c = stored_form(each);
+    returned_.add_row(c.gate, c.ticket, c.most, c.rest_ms, std::int64_t{0}, c.hold_ms);
   }
   for (const parked_message& p : changes.parked) {
-    parkings_.add_row(p.job, p.since, p.until.gate, as_bigint(p.stored_entries()), p.until.from, p.until.to, p.ticket,
-                      std::int64_t{p.most}, p.msg.due - now);
+    const stored_wait wait = stored_form(p.until);
+    parkings_.add_row(p.job, p.since, p.until.gate, as_bigint(wait.entries), wait.from, wait.to, p.acquire.ticket,
+                      std::int64_t{p.acquire.most}, p.msg.due - now);
     add_message(parked_, 0, p.msg, now);
   }
 }

@@ -3,7 +3,7 @@
 
 #include <cstdint>
 
-#include "gates/gates.hpp"
+#include "gates/commands.hpp"
 #include "transports/postgresql/client/session.hpp"
 #include "transports/postgresql/client/values.hpp"
 

@@ -1,23 +1,23 @@
-/// The tables of gates (gates/gates.hpp). They are not part of any schema version: the first change of a gate creates
+/// The tables of gates (gates/rows.hpp). They are not part of any schema version: the first change of a gate creates
 /// them, and programs that do not know them take a parked message for a delayed one.
 ///
 ///     gate          by name, by job and owner, and by `expires` (0: never). It counts its entries, permits and waiting
-///                   messages. While its rows are removed in steps, its name is a space and its key. The higher bits
-///                   of `sealed` are the `permit_order` of a limit
+///                   messages. While its rows are removed in steps, its name is a space and its key
 ///     entry         n; by gate and key
-///     permit        n; held ones by gate and ticket; resting ones have no ticket, and are in order of `rests_until`.
-///                   A row for several permits has their number at the end of `queue`, behind a tab
+///     permit        n; held ones by gate and ticket; resting ones have no ticket, and are in order of `rests_until`
 ///     parked        msg, which is also the order of parking. A row counts only while `due` is ahead and `delayed` has
-///                   the message. So delayed messages become due without a look at this table. With a ticket,
-///                   `entries` is 1 if the message is ahead; older programs let it out in the order of parking
+///                   the message. So delayed messages become due without a look at this table
 ///     parked_count  queue: its rows of `parked`
 ///     staged        n; by group and number
+///
+/// Some columns hold several facts: see gates/stored_form.hpp.
 ///
 /// `recover` knows the rows of a lost page by the types of their columns, also in older programs. So no table or index
 /// here has the types of another one in salvage.cpp, and for that reason some names are stored as BLOB.
 #pragma once
 
 #include "base/wall_clock.hpp"
+#include "gates/stored_form.hpp"
 
 /// `kStoredNever` for statements. SQLite uses a partial index only if the statement has its condition as text.
 #define LEVERET_NEVER "7258118399999"
@@ -66,8 +66,10 @@ CREATE INDEX staged_by_expires ON staged(expires);
 )";
 /// Files of earlier releases have the tables without them.
 inline constexpr const char* kWaitingIndexes =
-    "CREATE INDEX IF NOT EXISTS parked_ahead ON parked(gate, due, entries) WHERE entries = 1 AND ticket <> '';"
-    "CREATE INDEX IF NOT EXISTS parked_by_priority ON parked(gate, to_key, due) WHERE ticket <> ''";
+    "CREATE INDEX IF NOT EXISTS parked_ahead ON parked(gate, due, entries) WHERE " LEVERET_IS_AHEAD
+    " AND ticket <> '';"
+    "CREATE INDEX IF NOT EXISTS parked_by_priority ON parked(gate, " LEVERET_PRIORITY_COLUMN
+    ", due) WHERE ticket <> ''";
 inline constexpr const char* kHasGates = "SELECT 1 FROM sqlite_schema WHERE name = 'gate'";
 
 inline constexpr const char* kGate = LEVERET_GATES "WHERE name = ?1";
@@ -93,14 +95,14 @@ inline constexpr const char* kEntriesFrom =
     "SELECT key, failed, time, value FROM entry WHERE gate = ?1 AND key >= ?2 ORDER BY key";
 inline constexpr const char* kHasEntry = "SELECT 1 FROM entry WHERE gate = ?1 AND key >= ?2 AND key < ?3";
 inline constexpr const char* kEntrySizes = "SELECT n, length(value) FROM entry WHERE gate = ?1";
-inline constexpr const char* kDropNumber = "DELETE FROM entry WHERE gate = ?1 AND key = ?2";
+inline constexpr const char* kDropEntryByKey = "DELETE FROM entry WHERE gate = ?1 AND key = ?2";
 inline constexpr const char* kDropEntry = "DELETE FROM entry WHERE n = ?1";
 
 inline constexpr const char* kAddPermit =
     "INSERT INTO permit(n, gate, rests_until, since, ticket, job, queue) "
     "VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7) ON CONFLICT DO NOTHING";
 inline constexpr const char* kHeldPermit =
-    "SELECT n, rests_until, job, queue FROM permit WHERE gate = ?1 AND ticket = ?2 AND ticket <> ''";
+    "SELECT n, rests_until, job, queue, since FROM permit WHERE gate = ?1 AND ticket = ?2 AND ticket <> ''";
 inline constexpr const char* kRestingPermits =
     "SELECT n, 0, rests_until FROM permit WHERE gate = ?1 AND ticket = '' ORDER BY rests_until";
 inline constexpr const char* kRestsAfter =
@@ -123,11 +125,13 @@ inline constexpr const char* kParkedAfter = LEVERET_PARKED "WHERE p.msg > ?1 ORD
 inline constexpr const char* kParkedIn = LEVERET_PARKED "WHERE p.queue = ?1 AND p.msg > ?2 ORDER BY p.msg";
 inline constexpr const char* kParkedJob = LEVERET_PARKED "WHERE p.job = ?1 ORDER BY p.msg";
 inline constexpr const char* kParkedAt = LEVERET_PARKED "WHERE p.gate = ?1 AND p.due > ?2 AND p.ticket = ''";
-inline constexpr const char* kOldestWaiting = LEVERET_PARKED
-    "WHERE p.gate = ?1 AND p.to_key = ?2 AND p.due = " LEVERET_NEVER " AND p.ticket <> '' ORDER BY p.msg LIMIT 1";
+inline constexpr const char* kOldestWaiting =
+    LEVERET_PARKED "WHERE p.gate = ?1 AND p." LEVERET_PRIORITY_COLUMN " = ?2 AND p.due = " LEVERET_NEVER
+                   " AND p.ticket <> '' ORDER BY p.msg LIMIT 1";
 inline constexpr const char* kPlannedAt = LEVERET_PARKED "WHERE p.gate = ?1 AND p.due > ?2 AND p.due < " LEVERET_NEVER;
-inline constexpr const char* kOldestAhead = LEVERET_PARKED
-    "WHERE p.gate = ?1 AND p.due = " LEVERET_NEVER " AND p.entries = 1 AND p.ticket <> '' ORDER BY p.msg LIMIT 1";
+inline constexpr const char* kOldestAhead =
+    LEVERET_PARKED "WHERE p.gate = ?1 AND p.due = " LEVERET_NEVER " AND p." LEVERET_IS_AHEAD
+                   " AND p.ticket <> '' ORDER BY p.msg LIMIT 1";
 inline constexpr const char* kOldestWaitingId =
     "SELECT b.id FROM parked p CROSS JOIN body b ON b.msg = p.msg WHERE p.gate = ?1 AND p.due = " LEVERET_NEVER
     " ORDER BY p.msg LIMIT 1";

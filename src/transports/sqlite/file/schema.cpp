@@ -4,7 +4,7 @@
 #include <leveret/error.hpp>
 #include <thread>
 
-#include "gates/gates.hpp"
+#include "gates/commands.hpp"
 #include "message/claim.hpp"
 #include "transports/sqlite/file/bell.hpp"
 #include "transports/sqlite/file/gate_schema.hpp"
@@ -108,7 +108,7 @@ constexpr named_sql kHot[] = {
     {"oldest waiting id", sql::kOldestWaitingId},
     {"waiting at", sql::kWaitingAt},
     {"planned at", sql::kPlannedAt},
-    {"drop number", sql::kDropNumber},
+    {"drop number", sql::kDropEntryByKey},
     {"is parked", sql::kIsParked},
     {"stale parked", sql::kStaleParked},
     {"set parked due", sql::kSetParkedDue},

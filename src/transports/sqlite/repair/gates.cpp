@@ -9,6 +9,7 @@
 
 #include "codec/caught.hpp"
 #include "codec/scanner.hpp"
+#include "gates/stored_form.hpp"
 #include "message/ids.hpp"
 #include "transports/sqlite/file/gate_schema.hpp"
 #include "transports/sqlite/store/store.hpp"
@@ -22,9 +23,11 @@ namespace {
 constexpr std::string_view kGateCounts = "(entries, failed, held, resting, waiting)";
 constexpr std::string_view kCountedRows =
     "(SELECT count(*), coalesce(sum(e.failed), 0), "
-    "(SELECT coalesce(sum(iif(instr(queue, char(9)), substr(queue, instr(queue, char(9)) + 1) + 0, 1)), 0) "
+    "(SELECT coalesce(sum(" LEVERET_PERMIT_COUNT
+    "), 0) "
     "FROM permit p WHERE p.gate = gate.gate AND p.ticket <> ''), "
-    "(SELECT coalesce(sum(iif(instr(queue, char(9)), substr(queue, 2) + 0, 1)), 0) "
+    "(SELECT coalesce(sum(" LEVERET_PERMIT_COUNT
+    "), 0) "
     "FROM permit p WHERE p.gate = gate.gate AND p.ticket = ''), "
     "(SELECT count(*) FROM parked p WHERE p.gate = CAST(gate.name AS BLOB) AND p.due = ?1 AND p.ticket <> '') "
     "FROM entry e WHERE e.gate = gate.gate)";
@@ -168,7 +171,7 @@ void hand_out_free_permits(const location& at, connection& db) {
   if (!has_gates(db)) return;
   gate_changes changes;
   statement limits(db, "SELECT name FROM gate WHERE job = '' AND expires = 0");
-  for (rows r = limits.query(); r.next();) changes.returned.push_back({std::string(r.text(0)), {}});
+  for (rows r = limits.query(); r.next();) changes.permit_changes.emplace_back(plan_again{std::string(r.text(0))});
   store file(at, {});
   if (!file.begin(false)) throw database_error(SQLITE_BUSY, "another program writes to it");
   file.gates().change(changes, wall_clock_now());

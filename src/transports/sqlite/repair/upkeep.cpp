@@ -15,7 +15,7 @@
 #include <thread>
 
 #include "base/system.hpp"
-#include "gates/gates.hpp"
+#include "gates/commands.hpp"
 #include "transports/sqlite/file/database.hpp"
 #include "transports/sqlite/file/gate_schema.hpp"
 #include "transports/sqlite/file/location.hpp"

@@ -2,9 +2,10 @@
 #include "transports/sqlite/store/gates.hpp"
 
 #include <algorithm>
+#include <tuple>
 #include <utility>
 
-#include "base/text.hpp"
+#include "gates/stored_form.hpp"
 #include "message/ids.hpp"
 #include "transports/place_at_gate.hpp"
 #include "transports/sqlite/file/gate_schema.hpp"
@@ -18,49 +19,33 @@ namespace {
 constexpr std::int64_t kTrimGateRows = 500;
 
 gate_row gate_of(const rows& r) {
-  return {r.integer(0),
-          std::string(r.text(1)),
-          std::string(r.text(2)),
-          std::string(r.text(3)),
-          r.integer(4),
-          r.count(5),
-          r.count(6),
-          r.integer(7) % 2 != 0,
-          r.count(8),
-          r.count(9),
-          r.count(10),
-          r.count(11),
-          {static_cast<std::uint32_t>(r.count(7) / 2)}};
+  gate_row g{r.integer(0), std::string(r.text(1)), std::string(r.text(2)), std::string(r.text(3)), r.integer(4)};
+  g.entries = r.count(5);
+  g.failed = r.count(6);
+  std::tie(g.sealed, g.order) = read_seal(r.integer(7));
+  read_most(g.name, r.count(8), g);
+  g.held = r.count(9);
+  g.resting = r.count(10);
+  g.waiting = r.count(11);
+  return g;
 }
 
-gate_info info_of(const gate_row& g) {
-  gate_info info;
-  info.gate = g.name;
-  info.job = g.job;
-  info.owner = g.owner;
-  info.entries = static_cast<std::uint64_t>(g.entries);
-  info.failed = static_cast<std::uint64_t>(g.failed);
-  info.sealed = g.sealed;
-  info.most = static_cast<std::uint32_t>(g.most);
-  info.held = static_cast<std::uint64_t>(g.held);
-  info.waiting = static_cast<std::uint64_t>(g.waiting);
-  return info;
+/// From three columns.
+stored_wait wait_of(const rows& r, int first) {
+  return {static_cast<std::uint64_t>(r.integer(first)), std::string(r.blob(first + 1)), std::string(r.blob(first + 2))};
 }
 
 }  // namespace
-
-bool parked_row::waits_for_permit() const { return !ticket.empty() && due == kStoredNever; }
 
 parked_row gate_store::parked_of(const rows& r) {
   parked_row p;
   p.msg = r.integer(0);
   p.queue = r.integer(1);
-  p.due = r.integer(2);
+  p.due = r.integer(2) == kStoredNever ? kNeverDue : r.integer(2);
   p.job = r.text(3);
   p.since = r.integer(4);
-  p.until = {std::string(r.blob(5)), static_cast<std::uint64_t>(r.integer(6)), std::string(r.blob(7)),
-             std::string(r.blob(8))};
   p.ticket = r.text(9);
+  p.until = read_wait(std::string(r.blob(5)), wait_of(r, 6), !p.ticket.empty());
   p.jobs = r.count(10);
   p.bytes = r.count(11);
   p.is_delayed = r.integer(12) != 0;
@@ -98,15 +83,13 @@ std::optional<gate_row> gate_store::find(const std::string& name) {
   return gate_of(r);
 }
 
-std::int64_t gate_store::most_of(const gate_row& g) {
-  const number_keys at(g.name);
-  const std::optional<gate_row> numbers = g.most == kNoLimit || at.gate.empty() ? std::nullopt : find(at.gate);
-  if (!numbers) return g.most;
-  for (const std::string& key : at.keys) {
-    rows r = prepared(sql::kEntry).query(numbers->key, blob_view{key});
-    if (r.next()) return parse_number<std::uint32_t>(r.blob(3)).value_or(g.most);
+std::vector<permit_holder> gate_store::holders_of(const gate_row& g, std::int64_t limit) {
+  std::vector<permit_holder> found;
+  for (rows r = prepared(sql::kPermitHolders).query(g.key, limit); r.next();) {
+    found.push_back(
+        {std::string(r.text(0)), std::string(r.text(1)), read_queue_and_count(r.text(2)).first, r.integer(3)});
   }
-  return g.most;
+  return found;
 }
 
 std::string gate_store::queue_name(std::int64_t queue) {
@@ -153,7 +136,7 @@ std::vector<gate_info> gate_store::read(const gate_query& query, unix_ms now) {
   std::vector<gate_info> all;
   const auto holders = static_cast<std::int64_t>(std::min<std::size_t>(query.holders, INT64_MAX));
   for (const auto& [name, g] : found) {
-    gate_info& info = all.emplace_back(info_of(g));
+    gate_info& info = all.emplace_back(g.info());
     if (g.waiting > 0) {
       if (rows r = prepared(sql::kOldestWaitingId).query(blob_view{name}); r.next())
         info.waiting_since = time_of(r.text(0));
@@ -166,10 +149,7 @@ std::vector<gate_info> gate_store::read(const gate_query& query, unix_ms now) {
     if (rows r = prepared(sql::kFirstPlannedId).query(blob_view{name}, now); r.next()) {
       info.planned_since = time_of(r.text(0));
     }
-    for (rows r = prepared(sql::kPermitHolders).query(g.key, holders); r.next();) {
-      const std::string queue(r.text(2).substr(0, r.text(2).find('\t')));
-      info.holders.push_back({std::string(r.text(0)), std::string(r.text(1)), queue, r.integer(3)});
-    }
+    info.holders = holders_of(g, holders);
   }
   return all;
 }
@@ -215,8 +195,8 @@ message_page gate_store::browse(const browse_query& query, std::optional<std::in
     if (query.id.empty() || !query.counts || !p.waits_for_permit()) continue;
     place_at_gate place(found);
     for (rows w = prepared(sql::kWaitingAt).query(blob_view{p.until.gate}, place_at_gate::kCounted); w.next();) {
-      const gate_condition until{{}, w.integer(1) == 1 ? 1u : 0u, std::string(w.blob(2)), std::string(w.blob(3))};
-      place.add(until, w.integer(0) - p.msg, 1, until.cost());
+      const permit_wait wait = read_permit_wait(wait_of(w, 1));
+      place.add(wait, w.integer(0) - p.msg, 1, wait.cost);
     }
     place.finish(find(p.until.gate).value_or(gate_row{}).order);
   }

@@ -11,6 +11,7 @@
 #include <unordered_map>
 #include <vector>
 
+#include "gates/rows.hpp"
 #include "transports/sqlite/file/database.hpp"
 #include "transports/transport.hpp"
 
@@ -18,38 +19,6 @@ namespace leveret::core::sqlite {
 
 class store;
 struct purge_state;
-
-struct gate_row {
-  std::int64_t key = 0;
-  std::string name;
-  std::string job;
-  std::string owner;
-  unix_ms expires = 0;
-  std::int64_t entries = 0;
-  std::int64_t failed = 0;
-  bool sealed = false;
-  std::int64_t most = 0;
-  std::int64_t held = 0;
-  std::int64_t resting = 0;
-  std::int64_t waiting = 0;
-  permit_order order{};
-};
-
-struct parked_row {
-  std::int64_t msg = 0;
-  std::int64_t queue = 0;
-  unix_ms due = 0;
-  std::string job;
-  unix_ms since = 0;
-  gate_condition until;
-  std::string ticket;
-  std::int64_t jobs = 0;
-  std::int64_t bytes = 0;
-  bool is_delayed = true;  ///< false: the message has become due, or an older program has removed it
-
-  [[nodiscard]] bool is_parked(unix_ms now) const { return is_delayed && due > now; }
-  [[nodiscard]] bool waits_for_permit() const;
-};
 
 class gate_store {
  public:
@@ -95,7 +64,12 @@ class gate_store {
   [[nodiscard]] bool trim(unix_ms now);
 
  private:
-  class gate_change;
+  // In gate_tables.hpp.
+  class gate_rows;
+  class permit_rows;
+  class parked_rows;
+  class staged_rows;
+  struct gate_change;
 
   /// Whether the file has the tables.
   [[nodiscard]] bool exist();
@@ -103,8 +77,7 @@ class gate_store {
   /// Prepares a statement at its first use, because the tables may not exist before.
   [[nodiscard]] statement& prepared(const char* text);
   [[nodiscard]] std::optional<gate_row> find(const std::string& name);
-  /// The number of permits that applies.
-  [[nodiscard]] std::int64_t most_of(const gate_row& g);
+  [[nodiscard]] std::vector<permit_holder> holders_of(const gate_row& g, std::int64_t limit);
   [[nodiscard]] std::vector<gate_info> longest_waits(const std::string& prefix, unix_ms now);
   [[nodiscard]] std::string queue_name(std::int64_t queue);
   /// Deletes the rows that `select` finds as key and size, until `budget` is used up.
