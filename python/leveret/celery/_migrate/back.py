@@ -68,7 +68,7 @@ def _only_job(stored: _Stored, line: _Line) -> tuple[Prepared | None, bool]:
     if line.task not in {_flows.WALK, _flows.WALK_PACKED}:
         return None, False
     chain = arguments(line, _ANY)[0][0]
-    steps, is_branch = chain["chain"], stored.reply.startswith("gate:") and "begun" not in chain
+    steps, is_branch = chain["chain"], _core.is_group_reply(stored.reply) and "begun" not in chain
     if is_branch or len(steps) != 1 or not _flows.is_plain(steps[0]):
         return None, False
     return steps[0].get("job"), line.has_steps or "begun" in chain
@@ -200,7 +200,7 @@ class Back:
         return True
 
     def _of_line(self, stored: _Stored, job: str, line: _Line) -> Returning:
-        is_awaited = stored.reply.startswith("gate:") and job not in self._alone
+        is_awaited = _core.is_group_reply(stored.reply) and job not in self._alone
         if line.task not in self._app.tasks or line.has_steps or is_awaited:
             raise ValueError(_NOT_SINGLE)
         args, kwargs = for_each(arrived, *arguments(line, _ANY))
