@@ -32,7 +32,8 @@ if(CMAKE_CXX_COMPILER_ID MATCHES "Clang")
   list(APPEND LEVERET_FUZZED_SOURCES
     src/transports/rabbitmq/amqp/wire.cpp src/transports/replayed.cpp src/transports/cancelled.cpp
     src/transports/key_holders.cpp src/transports/stored_headers.cpp src/transports/postgresql/client/url.cpp
-    src/base/faults.cpp src/transports/stored_jobs.cpp src/settling/redelivery.cpp src/net/http_request.cpp)
+    src/base/faults.cpp src/transports/stored_jobs.cpp src/settling/redelivery.cpp src/net/http_request.cpp
+    src/base/surroundings.cpp)
   add_library(leveret_fuzzed STATIC EXCLUDE_FROM_ALL ${LEVERET_FUZZED_SOURCES})
   target_include_directories(leveret_fuzzed PUBLIC src include)
   target_link_libraries(leveret_fuzzed
