@@ -4,6 +4,8 @@ R"sql(
 -- Programs call only functions whose names begin with v1_; rights.sql gives these their settings. No query joins a
 -- table, except through LATERAL with OFFSET 0. So its plan does not depend on statistics, which are never right for a
 -- queue.
+--
+-- PERFORM starts a query, and an assignment does not. So functions that each job passes write `nothing := f()`.
 
 CREATE OR REPLACE FUNCTION now_ms() RETURNS bigint LANGUAGE sql AS $$
   SELECT floor(date_part('epoch', clock_timestamp()) * 1000)::bigint
@@ -16,8 +18,11 @@ $$;
 
 -- The same for all connections to this schema. It differs in a copy of the database under another name.
 CREATE OR REPLACE FUNCTION database_id() RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+  id text;
 BEGIN
-  RETURN (SELECT last_value FROM schema_id) || '/' || md5(current_database());
+  SELECT last_value || '/' || md5(current_database()) INTO id FROM schema_id;
+  RETURN id;
 END $$;
 
 -- The transport connects again when it gets this error.

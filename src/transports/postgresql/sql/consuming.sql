@@ -17,8 +17,9 @@ LANGUAGE plpgsql AS $$
 DECLARE
   latest pg_snapshot := pg_current_snapshot();  -- before any write, or it would count as seen
   filled text[];
+  nothing text;
 BEGIN
-  PERFORM expect(my_server = server_id() AND my_database = database_id());
+  nothing := expect(my_server = server_id() AND my_database = database_id());
   IF seen NOT IN ('', latest::text) THEN
     RETURN QUERY
     SELECT r.queue::text, min(r.seq), NULL::text, NULL::bigint, NULL::bigint, NULL::boolean, NULL::boolean
@@ -97,6 +98,7 @@ DECLARE
   k v1_released_key;
   woken text[];
   places jsonb;
+  nothing text;
 BEGIN
   IF cardinality(messages) > 0 THEN
     SELECT jsonb_object_agg(m.ref, (SELECT seq FROM leased WHERE msg = -m.ref)) INTO places
@@ -114,7 +116,7 @@ BEGIN
     WHERE msg = p.ref;
   END LOOP;
   IF cardinality(results) > 0 THEN
-    PERFORM store_results(results);
+    nothing := store_results(results);
   END IF;
   FOREACH k IN ARRAY keys LOOP
     DELETE FROM once
@@ -162,9 +164,12 @@ DECLARE
   last bigint;
   this_family text;
   share bigint;
+  nothing text;
 BEGIN
-  PERFORM commit_durably(), pg_advisory_xact_lock(-me);
-  IF NOT EXISTS (SELECT FROM owner WHERE owner = me AND session = my_session AND server = server_id()) THEN
+  nothing := commit_durably();
+  nothing := pg_advisory_xact_lock(-me);
+  PERFORM FROM owner WHERE owner = me AND session = my_session AND server = server_id();
+  IF NOT FOUND THEN
     kind := 'stale';
     RETURN NEXT;
     RETURN;
@@ -189,7 +194,7 @@ BEGIN
     RETURN;
   END IF;
   IF ended <> '{}' OR stepped <> '{}' THEN
-    PERFORM settle(ended, stepped, parts, messages, results, dead_jobs, keys);
+    nothing := settle(ended, stepped, parts, messages, results, dead_jobs, keys);
   END IF;
   IF cardinality(gates) > 0 THEN
     PERFORM fill_gates(gates[1]), move_messages(gates[1]);
@@ -201,9 +206,12 @@ BEGIN
   kind := 'place';
   number := 0;
   FOREACH t IN ARRAY takes LOOP
-    its_seq := (SELECT seq FROM ready WHERE queue = t.queue AND seq >= t.place ORDER BY seq LIMIT 1);
-    first := its_seq;
-    last := 9223372036854775807;
+    last := 9223372036854775807;  -- also the place of an empty queue
+    first := nullif(t.place, last);
+    IF first IS NOT NULL THEN
+      SELECT seq INTO first FROM ready WHERE queue = t.queue AND seq >= t.place ORDER BY seq LIMIT 1;
+    END IF;
+    its_seq := first;
     IF first IS NOT NULL AND t.family <> '' THEN
       -- A worker that settles a message of an ordered queue could always take the next one, and others would get none.
       -- So it takes only its share of the 16 queues. The takes of a family are next to each other.
@@ -238,14 +246,14 @@ BEGIN
         SELECT msg, me, seq, jobs, bytes, returns, t.family <> '', queue FROM taken
       )
       SELECT 'lease', number, msg, seq, bytes, returns FROM taken ORDER BY seq;
-      its_seq := (SELECT seq FROM ready WHERE queue = t.queue AND seq >= first ORDER BY seq LIMIT 1);
+      SELECT seq INTO its_seq FROM ready WHERE queue = t.queue AND seq >= first ORDER BY seq LIMIT 1;
     END IF;
     RETURN NEXT;
     number := number + 1;
   END LOOP;
   -- After the takes, so that it includes every cancellation that found one of their messages waiting.
   kind := 'cancelled';
-  number := (SELECT n FROM counter WHERE name = 'cancelled');
+  SELECT n INTO number FROM counter WHERE name = 'cancelled';
   RETURN NEXT;
 END $$;
 

@@ -23,6 +23,19 @@ BEGIN
   INSERT INTO ready (queue, seq, msg, jobs, bytes) SELECT queue, msg, msg, jobs, bytes FROM added WHERE due <= now AND turn IS NULL;
 END $$;
 
+-- The same for one message that is due and has no key.
+CREATE OR REPLACE FUNCTION store_plain_message(one v1_message) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+  its_msg bigint := nextval('numbers');
+BEGIN
+  INSERT INTO body (msg, stored, due, jobs, priority, queue, id, reply, key, job, headers, data)
+  VALUES (its_msg, now_ms(), one.due, one.jobs, one.priority, one.queue, one.id, one.reply, '', one.job, one.headers, one.data)
+  ON CONFLICT (id, queue) DO NOTHING;
+  IF FOUND THEN
+    INSERT INTO ready (queue, seq, msg, jobs, bytes) VALUES (one.queue, its_msg, its_msg, one.jobs, octet_length(one.data));
+  END IF;
+END $$;
+
 CREATE OR REPLACE FUNCTION store_results(results v1_result[]) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
   now bigint := now_ms();
@@ -68,18 +81,12 @@ DECLARE
   skipped bigint[] := '{}';
   answer text[] := '{}';
   one v1_message := messages[1];
-  its_msg bigint;
   turns bytea[];
+  nothing text;
 BEGIN
   -- The short way for the usual send.
   IF cardinality(messages) = 1 AND cardinality(results) = 0 AND one.key = '' AND one.due <= now_ms() THEN
-    its_msg := nextval('numbers');
-    INSERT INTO body (msg, stored, due, jobs, priority, queue, id, reply, key, job, headers, data)
-    VALUES (its_msg, now_ms(), one.due, one.jobs, one.priority, one.queue, one.id, one.reply, '', one.job, one.headers, one.data)
-    ON CONFLICT (id, queue) DO NOTHING;
-    IF FOUND THEN
-      INSERT INTO ready (queue, seq, msg, jobs, bytes) VALUES (one.queue, its_msg, its_msg, one.jobs, octet_length(one.data));
-    END IF;
+    nothing := store_plain_message(one);
     RETURN '';
   END IF;
   IF NOT pin AND (cardinality(messages) > 1 OR one.due = never_due()) THEN  -- not in an application's transaction
@@ -170,9 +177,21 @@ CREATE OR REPLACE FUNCTION v1_publish(
 RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
   my_answer text;
+  one v1_message := messages[1];
+  nothing text;
 BEGIN
-  PERFORM expect(database = database_id()), commit_durably();
+  nothing := expect(database = database_id());
+  nothing := commit_durably();
   INSERT INTO receipt VALUES (my_expires, my_token, '');
+  -- The short way for the usual send.
+  IF cardinality(messages) = 1 AND cardinality(results) = 0 AND one.key = '' AND one.due = 0 THEN
+    PERFORM FROM queue WHERE name = one.queue AND idle_since IS NULL;
+    IF FOUND THEN
+      nothing := store_plain_message(one);
+      nothing := wake_queue(one.queue);
+      RETURN '';
+    END IF;
+  END IF;
   -- The sender may have declared a queue long ago: see clean_queues.
   PERFORM announce(m.queue) FROM unnest(messages) m
   WHERE NOT EXISTS (SELECT FROM queue q WHERE q.name = m.queue AND q.idle_since IS NULL OFFSET 0);

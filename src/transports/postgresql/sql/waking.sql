@@ -39,14 +39,18 @@ DECLARE
   plain bigint := last >> 36 & 3;
   followed bigint := last & 68719476735;
   age bigint := (now_ms() - began) & 8388607;
+  main text := queue;
   hash bigint;
 BEGIN
+  IF strpos(queue, '.') > 0 THEN  -- spares most sends a regular expression
+    main := main_queue(queue);
+  END IF;
   IF age >= 20 THEN
     began := (began + age) & 8388607;
     plain := CASE WHEN age < 40 AND followed <> 0 THEN 2 ELSE 0 END;
     followed := 0;
   END IF;
-  hash := greatest(hashtext(main_queue(queue) || began::text) & 4095, 1);
+  hash := greatest(hashtext(main || began::text) & 4095, 1);
   IF plain = 3 OR hash IN (followed & 4095, followed >> 12 & 4095, followed >> 24) THEN
     RETURN;
   ELSIF queue = '' OR followed >> 24 <> 0 THEN
@@ -58,7 +62,7 @@ BEGIN
   END IF;
   PERFORM setval('last_notify', (began << 38) + (plain << 36) + followed);
   PERFORM pg_notify(current_schema(), CASE plain WHEN 3 THEN '' ELSE
-    concat_ws(' ', queue, owner_to_wake(queue, 0), 0, CASE WHEN followed <> 0 THEN main_queue(queue) END) END)
+    concat_ws(' ', queue, owner_to_wake(queue, 0), 0, CASE WHEN followed <> 0 THEN main END) END)
   WHERE may_wake();
 END $$;
 
@@ -110,7 +114,7 @@ BEGIN
     EXIT WHEN its_queue IS NULL;
     RETURN NEXT;
   END LOOP;
-  last_fact := (SELECT n FROM counter WHERE name = 'fact');
+  SELECT n INTO last_fact FROM counter WHERE name = 'fact';
   IF beats THEN
     may_rest := may_wake() AND (SELECT strpos(prosrc, 'wake_about') > 0 FROM pg_proc WHERE oid = 'v1_leave(bigint)'::regprocedure);
     cleaned := (SELECT time FROM cleaning WHERE one = 1);
