@@ -5,6 +5,7 @@ gain from a second process, the distribution of latencies, and memory by jobs do
 """
 
 import io
+import itertools
 import json
 import sys
 from pathlib import Path
@@ -149,6 +150,24 @@ def memory(row: dict[str, Any], folder: Path) -> None:
     save(figure, folder / "memory.svg")
 
 
+def snapshot(rows: list[dict[str, Any]], folder: Path) -> None:
+    """Draw the buffers for each job by the number of jobs since the snapshot was taken."""
+    figure, panel = plt.subplots(figsize=(8, 3.2), layout="constrained")
+    for row, style in zip(rows, itertools.cycle(["o-", "s--", "D-.", "^:"])):
+        color = OURS if row["name"].startswith("leveret") else OTHERS
+        label = row["name"].replace(", PostgreSQL", "") + (", cut" if row.get("cut") else "")
+        panel.plot(*zip(*row["points"], strict=True), style, color=color, label=label, markersize=4)
+    panel.set(yscale="log", xlim=(0, None), xlabel="jobs since the snapshot", ylabel="buffers a job (logarithmic)")
+    panel.set_ylim(bottom=10)
+    for axis in (panel.xaxis, panel.yaxis):
+        axis.set_major_formatter(lambda place, _: f"{place:,.0f}")
+    panel.minorticks_off()
+    panel.grid(alpha=0.3)
+    figure.legend(frameon=False, loc="outside right center")
+    titled(panel, "PostgreSQL, while an old snapshot is open")
+    save(figure, folder / "snapshot.svg")
+
+
 def fleet(rows: list[dict[str, Any]], folder: Path) -> None:
     """Draw the percent of the ideal by the number of workers, a panel for each kind of work."""
     kinds = dict.fromkeys(row["comparison"] for row in rows)
@@ -205,7 +224,11 @@ def main() -> None:
         row.setdefault("unit", "jobs/s")  # older runs have no unit
     rows = [row for row in rows if row["part"] != "usual" or row["comparison"] == "4 sending processes"]
     for part in {row["part"] for row in rows} - {"celery", "guest", "keys", "loading", "postgresql"}:  # only tables
-        draw(part, [row for row in rows if row["part"] == part], folder)
+        members = [row for row in rows if row["part"] == part]
+        if part == "snapshot":
+            snapshot(members, folder)
+        else:
+            draw(part, members, folder)
 
 
 if __name__ == "__main__":

@@ -17,6 +17,7 @@ results     reading results in Python and C++
 around      headers, results and `Middleware.ended`
 postgresql  other task queues on PostgreSQL
 guest       the load of 30 workers on PostgreSQL, idle and at five jobs a second
+snapshot    the buffers that a job costs PostgreSQL while an old snapshot is open, next to PgQueuer and awa
 celery      the same Celery program on Celery and on `leveret.celery`
 loading     the start and the memory of a worker of a large Django site, on the same two
 calls       batch tasks: their fill, a lone job's delay, and a real model compared with a plain loop and celery-batches
@@ -75,6 +76,7 @@ import results_part  # noqa: E402 - the same
 import scaling_part  # noqa: E402 - the same
 import sends_part  # noqa: E402 - the same
 import shards_part  # noqa: E402 - the same
+import snapshot_part  # noqa: E402 - the same
 import usual_part  # noqa: E402 - the same
 from environments import environment  # noqa: E402 - the same
 from measure import Row, machine  # noqa: E402 - the same
@@ -96,6 +98,7 @@ PARTS: dict[str, Callable[[RabbitNode, int, Callable[[str], None]], list[Row]]] 
     "around": around_part.measure,
     "postgresql": postgresql_part.measure,
     "guest": guest_part.measure,
+    "snapshot": snapshot_part.measure,
     "celery": celery_part.measure,
     "loading": loading_part.measure,
     "calls": calls_part.measure,
@@ -107,6 +110,7 @@ SUMMARIES = {
     "usual": usual_part,
     "postgresql": postgresql_part,
     "guest": guest_part,
+    "snapshot": snapshot_part,
     "celery": celery_part,
     "loading": loading_part,
     "calls": calls_part,
@@ -272,7 +276,14 @@ def main() -> int:
     rows: list[Row] = []
     parts = chosen.parts or [*PARTS]
     node = RabbitNode()
-    without_node = {"postgresql", "guest", "full", "keys", *([] if "rabbitmq" in chosen.brokers else ["fleet"])}
+    without_node = {
+        "postgresql",
+        "guest",
+        "snapshot",
+        "full",
+        "keys",
+        *([] if "rabbitmq" in chosen.brokers else ["fleet"]),
+    }
     needs_node = set(parts) - without_node
     fleet = fleet_part.Choice(**{name: getattr(chosen, name) for name in vars(fleet_part.ALL)})
     measures = PARTS | {

@@ -54,6 +54,13 @@ SQLITE, POSTGRESQL, RABBITMQ, REDIS, SYNCED_REDIS = "SQLite", "PostgreSQL", "Rab
 WITH_STORE = "RabbitMQ with a PostgreSQL store"
 PROCRASTINATE = Peer("procrastinate", "procrastinate", module=("procrastinate_peer",))
 PGQUEUER = Peer("pgqueuer", "pgqueuer", module=("pgqueuer_peer",))
+ARDIQ = Peer("ardiq", "ardiq", extras=("uvloop",), module=("ardiq_peer",))
+AWA = Peer("awa", "awa-pg", extras=("uvloop",), module=("awa_peer",))
+OBAN = Peer("oban", "oban", module=("oban_peer",))
+BARE = Peer("bare", "psycopg", extras=("psycopg[binary]",), module=("bare_peer",))
+"""The limit on PostgreSQL. It is not a task queue, so it never counts as the fastest one."""
+STARTED_TWICE = {PROCRASTINATE, PGQUEUER, ARDIQ, AWA, OBAN}
+"""The command of their worker runs one process."""
 
 
 @dataclass(frozen=True)
@@ -66,11 +73,15 @@ class Entry:
     note: str = ""
     results: bool = True
     """Whether results are stored: in the broker, or next to RabbitMQ in the synced Redis."""
+    variant: str = ""
+    """Tells the peer's module which settings to use."""
+    label: str = ""
+    """Replaces the peer's name."""
 
     @property
     def name(self) -> str:
         """The name of its rows."""
-        return f"{self.peer.name}, {self.broker}" + ("" if self.results else ", no results")
+        return f"{self.label or self.peer.name}, {self.broker}" + ("" if self.results else ", no results")
 
 
 NOT_DURABLE = "Redis as it comes, which is less durable: a crash takes accepted jobs"
@@ -82,8 +93,20 @@ ENTRIES = (
     Entry(DRAMATIQ, SYNCED_REDIS, 1_280, "appendfsync always"),
     Entry(CELERY, REDIS, 640, NOT_DURABLE),
     Entry(CELERY, SYNCED_REDIS, 480, "appendfsync always"),
+    Entry(ARDIQ, SYNCED_REDIS, 1_600, "appendfsync always; two workers with concurrency=100"),
     Entry(OURS, POSTGRESQL, 1_600),
-    Entry(PGQUEUER, POSTGRESQL, 640, "two workers with batch_size=200, a connection for each sender", results=False),
+    Entry(BARE, POSTGRESQL, 3_200, "not a task queue, but the limit; the version is psycopg's", label="bare SQL"),
+    Entry(AWA, POSTGRESQL, 640, "its default engine; two workers for 100 jobs each", results=False),
+    Entry(AWA, POSTGRESQL, 640, "its earlier engine", results=False, variant="canonical", label="awa canonical"),
+    Entry(OBAN, POSTGRESQL, 480, "two workers with a limit of 100"),
+    Entry(
+        PGQUEUER,
+        POSTGRESQL,
+        640,
+        "two workers with batch_size=200, a connection for each sender",
+        results=False,
+        variant="tuned",
+    ),
     Entry(PROCRASTINATE, POSTGRESQL, 192, "two workers", results=False),
     Entry(OURS, RABBITMQ, 1_600, "quorum queue, confirms"),
     Entry(OURS, WITH_STORE, 1_280, "quorum queue, confirms"),
@@ -94,10 +117,17 @@ ENTRIES = (
 REFERENCE = f"dramatiq, {REDIS}"
 AS_DURABLE = {SQLITE: (SQLITE, SYNCED_REDIS), POSTGRESQL: (POSTGRESQL,), RABBITMQ: (RABBITMQ,), WITH_STORE: (RABBITMQ,)}
 """For each of Leveret's brokers: the brokers of the task queues that it is compared with."""
-BEST = ("huey, SQLite", "dramatiq, Redis synced", "pgqueuer, PostgreSQL, no results", "dramatiq, RabbitMQ")
+BEST = (
+    "huey, SQLite",
+    "ardiq, Redis synced",
+    "awa canonical, PostgreSQL, no results",
+    "pgqueuer, PostgreSQL, no results",
+    "dramatiq, RabbitMQ",
+)
 """The fastest of those task queues."""
 TIMES_AS_FAST = {SQLITE: 3, POSTGRESQL: 3, RABBITMQ: 3}
 MOST_PROCESSOR_TIME = {SQLITE: 0.6, POSTGRESQL: 0.6, RABBITMQ: 0.55}
+MOST_TIMES_BARE = 2.5
 MOST_FRAMES = 8
 AGAINST_REFERENCE = {RATES[USUAL]: 1.5, START: 1, MEMORY: 0.9}
 """Leveret's targets on SQLite. All targets are ratios of medians."""
@@ -127,7 +157,7 @@ class Round(peers_part.Round):
                 self._url += f"?results={quote(self._store.url, safe='')}"
         elif isinstance(self._store, PostgresServer) and self._store is not server:
             self._url += f"?results={quote(self._store.url_of('app', self._database), safe='')}"
-        self.environ |= {"BENCH_URL": self._url, "BENCH_VARIANT": "tuned" if entry.peer is PGQUEUER else ""}
+        self.environ |= {"BENCH_URL": self._url, "BENCH_VARIANT": entry.variant}
 
     @contextlib.contextmanager
     def _own_queue(self) -> Iterator[None]:
@@ -153,17 +183,21 @@ class Round(peers_part.Round):
         times: list[float] = json.loads(answer)
         return times
 
+    def _start_workers(self, stack: contextlib.ExitStack) -> list[int]:
+        """Return their process ids when they have run the jobs that wait."""
+        command = self._worker(), self._log, self.environ, self._folder
+        copies = int(PROCESSES) if self._peer in STARTED_TWICE else 1
+        workers = [stack.enter_context(running(*command, grace=0.5)).pid for _ in range(copies)]
+        self._executed(self._sent)
+        return workers
+
     def figures(self) -> dict[str, tuple[float, float]]:
         """Return the figure and the processor seconds for each comparison."""
         found = {}
-        # These two have no option for processes.
-        copies = int(PROCESSES) if self._peer in {PROCRASTINATE, PGQUEUER} else 1
         with self._own_queue(), self._producer("site_senders.py") as senders, contextlib.ExitStack() as stack:
             self._step(senders, "send", 1, 1)
             began = time.perf_counter()
-            command = self._worker(), self._log, self.environ, self._folder
-            workers = [stack.enter_context(running(*command, grace=0.5)).pid for _ in range(copies)]
-            self._executed(self._sent)
+            workers = self._start_workers(stack)
             found[START] = (time.perf_counter() - began) * 1e6, 0.0
             found[CALM] = statistics.median(self._step(senders, "calm", 1, CALM_JOBS)), 0.0
             found[MEMORY] = megabytes(workers), 0.0
@@ -179,10 +213,13 @@ class Round(peers_part.Round):
                     found |= {SEND: (percentile(sends, 50), 0.0), SLOW_SEND: (percentile(sends, 99), 0.0)}
             if self._servers.results:
                 self._check_results(senders)
+        self._check_each_ran_once()
+        return found
+
+    def _check_each_ran_once(self) -> None:
         count, total = self._effects.read()
         if (count, total) != (self._sent, self._sum):
             raise NotMeasuredError(f"of {self._sent:,} jobs {count:,} were executed, not all of them once")
-        return found
 
     def frames(self) -> tuple[float, float]:
         """Count the frames of 100 jobs in a proxy. The proxy takes processor time, so nothing else is measured."""
@@ -207,11 +244,16 @@ class Round(peers_part.Round):
             raise NotMeasuredError(f"Redis has only {keys:,} keys for {self._sent:,} results")
 
 
+def installed(peer: Peer) -> tuple[str, str, str]:
+    """Return a peer's Python, its version, and why it can't be installed."""
+    pinned = postgresql_part.PEERS.get(peer.name)
+    return python_and_version(peer.package, pinned[0] if pinned else peer.packages)
+
+
 def contenders(entry: Entry, servers: Mapping[str, Server], folder: Path) -> list[Contender]:
     """Return an entry's rows."""
     peer = entry.peer
-    packages = postgresql_part.PEERS[peer.name][0] if entry.broker == POSTGRESQL else peer.packages
-    python, version, failure = python_and_version(peer.name, packages)
+    python, version, failure = installed(peer)
     row = functools.partial(Row, "usual", name=entry.name, version=version, command="suite.py usual", jobs=entry.jobs)
     rows = {name: row(name, unit=unit, reference=REFERENCE, not_measured=failure) for name, unit in UNITS.items()}
     rows[RATES[1]].note = entry.note
@@ -230,7 +272,7 @@ def measured(rows: list[Row], comparison: str) -> dict[str, Row]:
 def rivals(rows: list[Row], broker: str) -> Iterator[tuple[Row, list[Row]]]:
     """Yield Leveret's usual rate on a broker with those of the others that are as durable, unless one has failed."""
     found = measured(rows, RATES[USUAL])
-    others = [entry.name for entry in ENTRIES if entry.peer is not OURS and entry.broker in AS_DURABLE[broker]]
+    others = [entry.name for entry in ENTRIES if entry.peer not in {OURS, BARE} and entry.broker in AS_DURABLE[broker]]
     others = [name for name in others if any((row.part, row.name) == ("usual", name) for row in rows)]
     if others and found.keys() >= {f"leveret, {broker}", *others}:
         yield found[f"leveret, {broker}"], [found[name] for name in others]
@@ -251,6 +293,10 @@ def judge(rows: list[Row]) -> None:
             thriftiest = min(others, key=lambda row: row.cpu_s_per_million or 0)
             share = (ours.cpu_s_per_million or 0) / (thriftiest.cpu_s_per_million or 1)
             note(ours, share, MOST_PROCESSOR_TIME[broker], f"the processor time of {thriftiest.name}", at_most=True)
+    found = measured(rows, RATES[USUAL])
+    if (mine := found.get(f"leveret, {POSTGRESQL}")) and (bare := found.get(f"bare SQL, {POSTGRESQL}")):
+        share = (mine.cpu_s_per_million or 0) / (bare.cpu_s_per_million or 1)
+        note(mine, share, MOST_TIMES_BARE, "the processor time of bare SQL", at_most=True)
     if counted := measured(rows, FRAMES).get(f"leveret, {RABBITMQ}"):
         note(counted, counted.median / 100, MOST_FRAMES, "as many frames as jobs", at_most=True)
     for (comparison, target), what in zip(AGAINST_REFERENCE.items(), ("rate", "start time", "memory"), strict=True):
@@ -275,8 +321,7 @@ def table(rows: list[Row]) -> str:
     """Return the summary for the manual: the headline, and then all medians."""
     headings = ["jobs/s, 1 sender", "4 senders", "16 senders", "processor µs a job", "send, median ms", "send, p99 ms"]
     headings += ["send to start, ms", "worker's start, ms", "idle MB"]
-    stored = "Next to RabbitMQ, results are in the synced Redis, unless the row names a store. "
-    stored += "Procrastinate and PgQueuer store none.\n"
+    stored = "Next to RabbitMQ, results are in the synced Redis, unless the row names a store.\n"
     lines = [headline(rows), stored, f"| | {' | '.join(headings)} |", "| --- |" + " ---: |" * len(headings)]
     found = {comparison: measured(rows, comparison) for comparison in UNITS}
     for name, usual in found[RATES[USUAL]].items():

@@ -64,6 +64,7 @@ def test_targets_are_judged_against_the_best_that_is_as_durable_and_the_manual_g
         "missed: leveret, SQLite has at least 1.5 times the rate of dramatiq, Redis; measured 1.20.",
         "met: leveret, SQLite has at most 1 times the start time of dramatiq, Redis; measured 1.00.",
         "missed: leveret, SQLite has at most 0.9 times the memory of dramatiq, Redis; measured 1.00.",
+        "met: leveret, PostgreSQL has at most 2.5 times the processor time of bare SQL; measured 1.00.",
         "missed: leveret, RabbitMQ has at least 3 times the rate of taskiq, RabbitMQ; measured 0.80.",
         "missed: leveret, RabbitMQ has at most 0.55 times the processor time of taskiq, RabbitMQ; measured 1.25.",
         "met: leveret, RabbitMQ has at most 8 times as many frames as jobs; measured 7.30.",
@@ -78,6 +79,15 @@ def test_targets_are_judged_against_the_best_that_is_as_durable_and_the_manual_g
     assert "| SQLite | 3,000 | celery, Redis synced | 1,500 | 2.0 |" in lines
     assert "| leveret, SQLite | 1,000 | 3,000 | 1,000 | 333 | 1.0 | 1.0 | 1.0 | 1 | 1,000 |" in lines
     assert not [line for line in lines if line.startswith(("| PostgreSQL", "| pgqueuer"))]
+
+
+def test_bare_sql_is_never_the_fastest_task_queue():
+    rows = rows_with({"bare SQL, PostgreSQL": 4_000, "oban, PostgreSQL": 2_000, "ardiq, Redis synced": 1_250})
+    assert part.headline(rows).splitlines()[2:4] == [
+        "| SQLite | 1,000 | ardiq, Redis synced | 1,250 | 0.8 |",
+        "| PostgreSQL | 1,000 | oban, PostgreSQL | 2,000 | 0.5 |",
+    ]
+    assert set(part.BEST) < {entry.name for entry in part.ENTRIES if entry.peer is not part.BARE}
 
 
 def test_the_readme_and_the_manual_have_the_figures_of_the_stored_run():
