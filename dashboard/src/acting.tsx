@@ -3,7 +3,7 @@ import { useEffect, useState } from "preact/hooks";
 
 import type { Job } from "./answers";
 import { Dialog, Section } from "./parts";
-import { about, act, notice, writable } from "./server";
+import { about, act, notice, showDone, writable } from "./server";
 import { exact, jobs, number, stateName } from "./words";
 
 /** Asks the server once. Returns its answer, and why there is none. */
@@ -103,6 +103,7 @@ interface Matches {
   left: number;
   /** Says which further jobs stay because they only may match. */
   undecided?: string;
+  interrupted?: boolean;
 }
 
 /** Names the number of jobs first. Jobs that are sent after the count are left out. */
@@ -110,8 +111,9 @@ function CancelDialog({ filter, onClose }: { filter: Record<string, string>; onC
   const [counted, error] = useAnswer<Matches & { until: number }>("count", { action: "cancel-all", filter, in_store: true });
   const all = counted ? counted.waiting + counted.running : 0;
   const run = async (): Promise<void> => {
-    const { waiting, running } = await act<Matches>("cancel-all", { filter, in_store: true, until: counted?.until });
-    notice.value = { text: `${jobs(waiting)} cancelled.${running ? ` Workers are asked to stop ${jobs(running)}.` : ""}` };
+    const answer = await act<Matches>("cancel-all", { filter, in_store: true, until: counted?.until });
+    const { waiting, running } = answer;
+    showDone(`${jobs(waiting)} cancelled.${running ? ` Workers are asked to stop ${jobs(running)}.` : ""}`, answer);
   };
   const by = Object.entries(filter).map(([name, value]) => `${name} ${name === "state" ? stateName(value) : value}`);
   return (

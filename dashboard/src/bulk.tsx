@@ -3,7 +3,7 @@ import { useEffect, useState } from "preact/hooks";
 
 import type { Count } from "./answers";
 import { Dialog } from "./parts";
-import { act, notice } from "./server";
+import { act, showDone } from "./server";
 import { amount, jobs, number } from "./words";
 
 export interface Bulk {
@@ -73,11 +73,12 @@ export function BulkDialog({ bulk, onClose, onDone }: { bulk: Bulk; onClose: () 
     const { filter, ids } = bulk;
     const with_children = added > 0 || !children.length; // it also puts chosen children before their parents
     const body = { filter, ids, with_children, until: counted?.until, ...(result.trim() && { result }) };
-    const { done, succeeded, id_taken } = await act<{ done: Count; succeeded?: number; id_taken?: number }>(bulk.action, body);
+    const answer = await act<{ done: Count; succeeded?: number; id_taken?: number; interrupted?: boolean }>(bulk.action, body);
+    const { done, succeeded, id_taken } = answer;
     const leftOut = succeeded ? ` Left out ${jobs(succeeded)} that had succeeded.` : "";
     const stay = id_taken ? ` Left ${jobs(id_taken)} dead, because another job with the same id is unfinished or has succeeded.` : "";
-    notice.value = { text: `${jobs(done)} ${texts.past}.${leftOut}${stay}`, bad: Boolean(stay) };
-    onDone();
+    showDone(`${jobs(done)} ${texts.past}.${leftOut}${stay}`, answer, Boolean(stay));
+    if (amount(done) || !answer.interrupted) onDone();
   };
   const found = counted && jobs(counted.found);
   const none = !counted || !amount(counted.found);

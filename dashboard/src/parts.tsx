@@ -4,7 +4,7 @@ import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 
 import { address, go, type Query, query } from "./address";
 import type { Count } from "./answers";
-import { about, type Answer, clock, running } from "./server";
+import { about, type Answer, clock, notice, running } from "./server";
 import { amount, exact, number, relative, stateName } from "./words";
 
 /** Rows of a table. A browser is slow with thousands, and nobody reads them. */
@@ -263,6 +263,7 @@ export function Dialog({ title, yes, no = "Cancel", danger, children, onYes, onC
       await onYes();
       dialog.current?.close();
     } catch (problem) {
+      if (!dialog.current?.open) notice.value = { text: (problem as Error).message, bad: true }; // after Stop
       setError((problem as Error).message);
       setBusy(false);
     }

@@ -191,6 +191,12 @@ async function actLong<Result>(name: string, body: object): Promise<Result> {
   }
 }
 
+/** Shows what a change of many jobs has done. It is `interrupted` if Stop has reached it. */
+export function showDone(text: string, { interrupted }: { interrupted?: boolean }, bad = false): void {
+  const early = interrupted ? " The action has stopped early, and any other jobs are unchanged: repeat it to go on." : "";
+  notice.value = { text: text + early, bad: bad || Boolean(early) };
+}
+
 /** Sends an action and shows its end, or why it failed, at the top of the page. */
 export async function tell(name: string, body: object, text: string): Promise<void> {
   try {

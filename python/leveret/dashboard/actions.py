@@ -128,7 +128,7 @@ class Actions:
         with self._long_action(body, f"{who} {what} a part of the dead jobs", _words(meant)) as action:
             answer = self._broker.ask_apart(change, _LONG)
         _note("%s %s %s: %s", who, what, counted(answer["done"], "dead job"), _words(meant))
-        return answer
+        return answer | _interruption(action)
 
     def _mark_done(self, body: dict[str, Any], who: str) -> dict[str, Any]:
         result, tasks = body.get("result", "null"), self._broker.app.tasks
@@ -152,7 +152,7 @@ class Actions:
         self._scrubber.look()
         if meant.ids:
             done.check(self._broker.app.url)
-        return {"done": done.jobs, "unfinished": len(done.unfinished)} | _not_erased(chosen)
+        return {"done": done.jobs, "unfinished": len(done.unfinished)} | _not_erased(chosen) | _interruption(action)
 
     def _cancel(self, body: dict[str, Any], who: str) -> dict[str, Any]:
         id_ = with_slash(_text(body, "id"))
@@ -170,7 +170,7 @@ class Actions:
             done = self._broker.ask_apart(lambda client: cancel_matching(client, meant, until, action), _LONG)
         count = done.waiting + done.running
         _note("%s cancelled %s: %s", who, counted(count, "job"), which)
-        return _matches(done)
+        return _matches(done) | _interruption(action)
 
     def _run_now(self, body: dict[str, Any], who: str) -> dict[str, Any]:
         id_, with_others = with_slash(_text(body, "id")), body.get("with_others") is True
@@ -231,6 +231,10 @@ class Actions:
         self._broker.ask(lambda _: schedules.pause(name) if do == "pause" else schedules.resume(name))
         _note("%s %sd the schedule %s", who, do, name)
         return {}
+
+
+def _interruption(action: LongAction) -> dict[str, Any]:
+    return {"interrupted": True} if action.stopped else {}
 
 
 def _left(undecided: Sequence[str]) -> dict[str, Any]:
