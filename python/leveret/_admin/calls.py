@@ -27,6 +27,8 @@ _BREAK = r"[^a-z0-9.@-]"
 _FOLDED = r"st?|k|f[il]?|[ahijtwy](?![\x00-\x7f])|(?<![\x00-\x7f])[ilnt]"
 """Letters that case folding may have made of a character beyond ASCII: `ss` of `ß`, `fi` of a ligature."""
 _signature = lru_cache(MOST_CLASSES)(signature_of)
+_as_json = json.JSONEncoder(ensure_ascii=False).encode
+"""`json.dumps` would make an encoder for each call."""
 
 
 def parameters_of(tasks: Mapping[str, Any], job: Job) -> list[str | None] | None:
@@ -128,8 +130,10 @@ def _names_with(
 ) -> set[str | None]:
     def is_it(each: Any) -> bool:
         if isinstance(each, str):
-            return value in {as_typed(each), as_typed(json.dumps(each, ensure_ascii=False))}
-        return value.casefold() in {_written(each), str(each).casefold()}
+            return value == as_typed(each) or (value.startswith('"') and value == as_typed(_as_json(each)))
+        return value.casefold() == str(each).casefold() or (
+            not isinstance(each, int) and value.casefold() == _written(each)
+        )
 
     return {name for name, each in fields if is_it(each)}
 
@@ -146,4 +150,4 @@ def _fields(values: Iterable[tuple[str | None, Any]]) -> Iterator[tuple[str | No
 
 
 def _written(value: object) -> str:
-    return json.dumps(value, ensure_ascii=False).casefold()
+    return _as_json(value).casefold()
