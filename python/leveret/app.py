@@ -307,18 +307,19 @@ class App:
 
         Raises:
             NotFound: If neither the app nor the broker knows the limit.
-            TypeError, ValueError: If `most` is not from 1 to 1,000,000,000, or several limits fit.
+            TypeError, ValueError: If `most` is not from 1 to 1,000,000,000, several limits fit, or `key` does not
+                fit the annotation of its parameter.
             Unsupported: On RabbitMQ without a SQL store.
         """
-        from leveret._admin.limit_numbers import set_number
+        from leveret._admin.limit_numbers import set_numbers
 
-        set_number(self._connection.client(), self.load().values(), name, most, key, which)
+        set_numbers(self._connection.client(), self.load().values(), name, most, [key], which)
 
     def reset_limit(self, name: str, *, key: object = None, **which: float | timedelta | str | None) -> None:
         """Remove the number that `set_limit` has set with the same arguments, if there is one. Raises as that does."""
-        from leveret._admin.limit_numbers import RESET, set_number
+        from leveret._admin.limit_numbers import RESET, set_numbers
 
-        set_number(self._connection.client(), self.load().values(), name, RESET, key, which)
+        set_numbers(self._connection.client(), self.load().values(), name, RESET, [key], which)
 
     def workers(self) -> list[WorkerInfo]:
         """Return the workers of this broker with what they run, as `leveret inspect workers` shows them.

@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
-
-import msgspec
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from leveret import _core
+from leveret._admin.limit_keys import KeyType, key_text, key_type
 from leveret._admin.limits import key_of, limits_at
 from leveret._admin.names import STRICT
 from leveret._admin.wording import first_of
 from leveret._base.errors import NotFound, Unsupported
-from leveret._options.limits import at_most, described_limits, gates_of
+from leveret._options.limits import at_most, gates_of
 from leveret._tasks.spec import spec_of
-from leveret._types.encoding import to_builtins
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Mapping, Sequence
 
     from leveret._core import Client
 
@@ -27,40 +25,89 @@ _AT_ONCE = 200
 _NAMED = 20
 
 
-def set_number(  # noqa: PLR0913, PLR0917 - what the user gives, and where
-    client: Client, tasks: Iterable[Any], name: str, most: Any, key: object, which: Mapping[str, Any]
-) -> bool:
-    """Do what `App.set_limit` does, or `reset_limit` if `most` is RESET. Return False if there was nothing to reset."""
+class Change(NamedTuple):
+    """What `set_numbers` has done for one key."""
+
+    has_effect: bool
+    """False if there was nothing to reset."""
+    is_doubtful: bool
+    """Whether neither the app nor a job shows that the key is possible."""
+
+
+def set_numbers(  # noqa: PLR0913, PLR0917 - what the user gives, and where
+    client: Client,
+    tasks: Iterable[Any],
+    name: str,
+    most: Any,
+    keys: Sequence[object],
+    which: Mapping[str, Any],
+    *,
+    as_shown: bool = False,
+) -> list[Change]:
+    """Do what `App.set_limit` does for each key, or `reset_limit` if `most` is RESET. A wrong key stops all of them.
+
+    With `as_shown`, a key may also have the escaped form of lists, unless the broker knows it as a value.
+    """
     if most is not RESET and not isinstance(most, int):
         raise TypeError(f'cannot set the limit "{name}" to {most!r}: give an int, or call reset_limit')
     most = None if most is RESET else most
     doing = f'cannot {"reset" if most is None else "set"} the limit "{name}"'
     if not client.abilities().keeps_gates:
         raise Unsupported(f"{doing}: {client.where()} has no SQL store; add ?results=postgresql://… to the URL")
-    key_types = {
-        gates_of(limit, spec.name): described_limits((limit,), spec.function)["limits"][0].get("type", "")
-        for spec in map(spec_of, tasks)
-        for limit in spec.policy.limits
-    }
+    key_types: dict[str, list[KeyType]] = {}
+    for spec in map(spec_of, tasks):
+        for each in spec.policy.limits:
+            key_types.setdefault(gates_of(each, spec.name), []).append(key_type(each, spec.function))
     try:
         if unknown := which.keys() - {"per", "cost", "until", "by"}:
             raise TypeError(f"there is no argument {min(unknown)}=; there are key=, per=, cost=, until= and by=")  # noqa: TRY301 - for the same first words
         per = at_most(1 if most is None else most, name=name, per=which.get("per"), until=which.get("until")).per
-        limit = _chosen(client, key_types, name, {**which, "per": per} if per else which, has_key=key is not None)
-        text = _core.limit_key(msgspec.json.encode(key, enc_hook=to_builtins).decode(), key_types.get(limit, ""))
+        has_key = any(key is not None for key in keys)
+        limit = _chosen(client, key_types, name, {**which, "per": per} if per else which, has_key=has_key)
+        stored = _StoredLimit(client, limit, key_types.get(limit, []))
+        texts = [None if key is None else stored.text_of(key, as_shown=as_shown, resets=most is None) for key in keys]
     except (TypeError, ValueError, NotFound) as error:
         kind = next(each for each in (NotFound, TypeError, ValueError) if each in type(error).__mro__)
         raise kind(f"{doing}: {str(error).removeprefix('cannot make a limit: ')}") from None
-    own = None if key is None else text
-    changes = bool(most or client.read_numbers(limit, [own])[0])
-    client.keep_number(limit, own, most)
-    if key is not None:
-        client.apply_numbers([_core.gate_of_key(limit, text)])
-    after = ""
-    while key is None and (gates := client.read_gates(prefix=limit, after=after, limit=_AT_ONCE, choice="waiting")):
-        client.apply_numbers([gate.name for gate in gates])
-        after = gates[-1].name
-    return changes
+    return [stored.change(text, most) for text in texts]
+
+
+class _StoredLimit(NamedTuple):
+    client: Client
+    limit: str
+    types: list[KeyType]
+    """Of the app's tasks with this limit."""
+
+    def text_of(self, key: object, *, as_shown: bool, resets: bool) -> str:
+        """Return the text of a key. Raises ValueError if a number is to be set that no job can meet."""
+        text, misfit = key_text(key, self.types)
+        if as_shown and isinstance(key, str) and key != text:
+            text = next((each for each in (text, key) if self._has_number(each) or self._is_used(each)), text)
+        if misfit and not resets and not self._is_used(text):  # a task of another app may share the limit
+            raise ValueError(f"no job can have the key {key!r}: {misfit}; give a value of the task's parameter")
+        return text
+
+    def change(self, text: str | None, most: int | None) -> Change:
+        """Store the number of a key or of all, and let out the jobs that it allows."""
+        client, limit = self.client, self.limit
+        is_doubtful = most is not None and text is not None and not self.types and not self._is_used(text)
+        has_effect = most is not None or self._has_number(text)
+        client.keep_number(limit, text, most)
+        if text is not None:
+            client.apply_numbers([_core.gate_of_key(limit, text)])
+        after = ""
+        while text is None and (
+            gates := client.read_gates(prefix=limit, after=after, limit=_AT_ONCE, choice="waiting")
+        ):
+            client.apply_numbers([gate.name for gate in gates])
+            after = gates[-1].name
+        return Change(has_effect, is_doubtful)
+
+    def _has_number(self, text: str | None) -> bool:
+        return bool(self.client.read_numbers(self.limit, [text])[0])
+
+    def _is_used(self, text: str) -> bool:
+        return bool(self.client.read_gates([_core.gate_of_key(self.limit, text)]))
 
 
 def _chosen(client: Client, declared: Iterable[str], name: str, which: Mapping[str, Any], *, has_key: bool) -> str:

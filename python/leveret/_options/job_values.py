@@ -40,6 +40,14 @@ def described_value(function: Callable[..., Any], name: str, setting: str) -> di
     return found
 
 
+def annotation_of(function: Callable[..., Any], name: str) -> Any:
+    """Return the annotation of the value that `described_value` finds."""
+    hints = hints_of(function)
+    if batching_of(function) is not None:
+        hints = hints | _fields(hints.get(next(iter(signature_of(function).parameters)), Any))
+    return hints.get(name, Any)
+
+
 def _fields(argument: Any) -> dict[str, Any]:
     kind = typing.get_origin(argument) or argument
     return field_hints_of(kind) if isinstance(kind, type) else {}

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from leveret._admin import permits
-from leveret._admin.limit_numbers import RESET, set_number
+from leveret._admin.limit_numbers import RESET, set_numbers
 from leveret._admin.limits import find_limits, span
 from leveret._admin.wording import counted
 from leveret._base.durations import duration
@@ -22,7 +23,10 @@ if TYPE_CHECKING:
 
 __all__ = ["command"]
 
-_key_option = click.option("--key", metavar="KEY", help="Only this key, as the table shows it.")
+_ALL_OTHERS = "(all others)"
+_key_option = click.option(
+    "--key", "keys", multiple=True, metavar="KEY", help="Only this key, as the table shows it; can be repeated."
+)
 
 
 @click.group("limits", invoke_without_command=True, epilog="Example: leveret limits --name export --parked --json")
@@ -40,7 +44,7 @@ def command(
     ctx: click.Context,
     url: str | None,
     names: tuple[str, ...],
-    key: str | None,
+    keys: tuple[str, ...],
     waiting: bool,
     limit: int,
     patience: float,
@@ -57,7 +61,10 @@ def command(
             raise click.UsageError(f"Write the options after {ctx.invoked_subcommand}.")
         return
     broker = _common.existing_broker(url)
-    found, left_out = find_limits(broker, names=names, key=key, waiting=waiting, most=limit, patience=patience)
+    lists = [
+        find_limits(broker, names=names, key=key, waiting=waiting, most=limit, patience=patience) for key in _each(keys)
+    ]
+    found, left_out = [key for part, _ in lists for key in part], [left for _, part in lists for left in part]
     if as_json:
         limits, cut = [each.as_json() for each in found], [left._asdict() for left in left_out]
         _common.emit({"url": _common.shown_url(url), "limits": limits, "left_out": cut})
@@ -66,7 +73,7 @@ def command(
         header = ["limit", "at most", "by", "key", "running", "parked", "oldest", "job", "its permit begins"]
         _common.print_table(header, [_row(each) for each in found], title=broker.where())
     else:
-        which = "such a limit" if names or key else "a limit"
+        which = "such a limit" if names or keys else "a limit"
         print(f"no jobs {'' if waiting else 'run or '}are parked under {which} at {broker.where()}")
     for name, reason, looked_at in left_out:
         print(
@@ -77,6 +84,11 @@ def command(
         )
 
 
+def _each(values: tuple[str, ...]) -> list[str | None]:
+    """Return each value of a repeated option once, or only None if it was not given."""
+    return [*dict.fromkeys(values)] if values else [None]
+
+
 def _row(key: Key) -> list[Any]:
     info = key.info
     unit = "" if key.cost is None else " of cost" if key.cost == "*" else f" {key.cost}"
@@ -84,7 +96,7 @@ def _row(key: Key) -> list[Any]:
     waited = duration(key.waited) if key.waiting_since else None
     most += " until end" if key.until else ""
     most += "" if not key.is_set else f" (set; code: {key.in_code:,})" if key.in_code else " (set)"
-    shown = "(all others)" if info.by and info.key is None else info.key
+    shown = _ALL_OTHERS if info.by and info.key is None else info.key
     row = [info.name, most, info.by, shown, info.running, info.waiting, waited]
     if not key.permits:
         return [*row, None, None]
@@ -96,7 +108,13 @@ def _row(key: Key) -> list[Any]:
 def _which_limit(function: Callable[..., None]) -> Callable[..., None]:
     """Add the options of `set` and `reset`."""
     options = [
-        click.option("--key", metavar="KEY", help="Only this key. Default: all keys without a number of their own."),
+        click.option(
+            "--key",
+            "keys",
+            multiple=True,
+            metavar="KEY",
+            help="Only this key; can be repeated. Default: all keys without a number of their own.",
+        ),
         click.option(
             "--per", metavar="DURATION", help="Of several limits with the name, that with this span, or none."
         ),
@@ -127,22 +145,37 @@ def reset_limit(**given: Any) -> None:
     _change(most=None, **given)
 
 
-def _change(name: str, most: int | None, key: str | None, url: str | None, as_json: bool, **which: str | None) -> None:
-    _common.refuse_blanks("key")
+def _change(
+    name: str, most: int | None, keys: tuple[str, ...], url: str | None, as_json: bool, **which: str | None
+) -> None:
+    _common.refuse_blanks("keys")
+    if _ALL_OTHERS in keys:
+        raise click.UsageError(f"{_ALL_OTHERS} is not a key: leave out --key to change the number of all other keys.")
     tasks = _search.known_tasks(which.pop("target"), "the limits of the app")
     chosen = {word: None if value == "none" else value for word, value in which.items() if value is not None}
-    changes = set_number(
-        _common.existing_broker(url, grace=5.0), tasks.values(), name, RESET if most is None else most, key, chosen
-    )
-    done = f"is set to {most:,}" if most else "is reset" if changes else "had no number to reset"
-    said = f"{name}{'' if key is None else f' for {key}'} {done}"
-    _common.report(url, {"name": name, "key": key, "most": most}, _common.plain(said), as_json=as_json)
+    broker, wanted = _common.existing_broker(url, grace=5.0), _each(keys)
+    changes = set_numbers(broker, tasks.values(), name, RESET if most is None else most, wanted, chosen, as_shown=True)
+    said: list[str] = []
+    for key, change in zip(wanted, changes, strict=True):
+        done = f"is set to {most:,}" if most else "is reset" if change.has_effect else "had no number to reset"
+        said.append(_common.plain(f"{name}{'' if key is None else f' for {key}'} {done}"))
+        if change.is_doubtful:
+            doubt = f"no job has the key {key} now, and its type is unknown; check its spelling, or give --app"
+            print(f"warning: {_common.plain(doubt)}", file=sys.stderr)
+    facts = {"url": _common.shown_url(url), "name": name, "key": wanted[-1], "keys": [*keys], "most": most}
+    _common.print_result(facts, "\n".join(said), as_json=as_json)
 
 
 @command.command("release", epilog="Example: leveret limits release --name export --key 17 --yes")
 @_common.url_option
 @click.option("--lost", is_flag=True, help="Only permits whose job is nowhere, as leveret doctor names them.")
-@click.option("--name", metavar="NAME", help="Only permits of the limits of this name or task.")
+@click.option(
+    "--name",
+    "names",
+    multiple=True,
+    metavar="NAME",
+    help="Only permits of the limits of this name or task; can be repeated.",
+)
 @_key_option
 @click.option(
     "--job", "jobs", multiple=True, metavar="JOB", callback=_common.job_ids, help="Only its permits; can be repeated."
@@ -150,21 +183,29 @@ def _change(name: str, most: int | None, key: str | None, url: str | None, as_js
 @_common.yes_option
 @_common.as_json
 def release(
-    url: str | None, lost: bool, name: str | None, key: str | None, jobs: tuple[str, ...], yes: bool, as_json: bool
+    url: str | None,
+    lost: bool,
+    names: tuple[str, ...],
+    keys: tuple[str, ...],
+    jobs: tuple[str, ...],
+    yes: bool,
+    as_json: bool,
 ) -> None:
     """Free permits, so that parked jobs get them.
 
     This is for permits whose jobs are lost, for example with a RabbitMQ queue that was deleted. A job that still exists
     runs without its permit, so more jobs may run than the limit allows, or overtake it in strict order.
     """
-    _common.refuse_blanks("name", "jobs")
-    if not (lost or name or jobs):
+    _common.refuse_blanks("names", "jobs")
+    if not (lost or names or jobs):
         raise click.UsageError("Missing --lost, --name or --job: say which permits.")
     broker = _common.existing_broker(url, grace=5.0)
     wanted = set(map(shown_id, jobs))
     found = [
         permit
-        for _, permit in permits.permits(broker, name or None, key)
+        for name in _each(names)
+        for key in _each(keys)
+        for _, permit in permits.permits(broker, name, key)
         if (not wanted or shown_id(permit.job) in wanted) and (not lost or permits.is_lost(broker, permit))
     ]
     what = counted(len(found), "permit")
