@@ -109,7 +109,7 @@ class deduplicating_transport final : public forwarding_transport, parts::contro
     calls_->wait_until(now + (deadline - now) / 2);  // an absent broker must leave time for the store
     broker_->close(deadline);
     calls_->wait_until(calls_->events().now() + std::chrono::seconds(1));  // their next steps fail immediately
-    calls_->end();
+    calls_->end_and_wait(std::max(deadline, calls_->events().now() + std::chrono::seconds(1)));
   }
 
   void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) override {

@@ -51,6 +51,13 @@ class open_calls {
     state_->none_open.wait_for(lock, deadline - loop_.now(), [this] { return state_->open == 0; });
   }
   void end() const noexcept { state_->ended = true; }
+  /// As `end`, and blocks until the loop has left a guarded function that it had entered just before.
+  void end_and_wait(loop::clock::time_point deadline) const {
+    if (state_->ended.exchange(true)) return;
+    const open_calls next_task(loop_);
+    next_task.on_loop([] {});
+    next_task.wait_until(deadline);
+  }
 
  private:
   struct state {
