@@ -53,6 +53,10 @@ tracker::tracker(transport& t, loop& l, pool& p, tracker_settings settings, rand
           c_, settler_,
           [this](consumed_queue& queue, delivery&& d, bool forgiven) { admit(queue, std::move(d), forgiven); },
           [this] { look_for_ends(); }),
+      repeated_(
+          c_, settler_,
+          {[this](consumed_queue& queue, const delivery& d, auto replies) { drop_copy(queue, d, std::move(replies)); },
+           [this](consumed_queue& queue, delivery&& d) { admit(queue, std::move(d)); }}),
       checkpoints_(c_, held_, settler_, [this](const std::shared_ptr<work>& w) { on_ended(w); }),
       starts_(c_, queues_, held_),
       batches_(c_, queues_, held_),
@@ -88,23 +92,25 @@ void tracker::on_delivery(consumed_queue& queue, delivery&& d) {
     c_.log.log(LEVERET_WARNING, "message_refused", d.msg.id, d.refused ? d.refused->text : "it has too many lines");
     return settler_.settle({d.refused ? plan_refused(d, *d.refused, c_.returner) : plan_too_many_lines(d), &queue});
   }
-  if (d.is_settled) return drop_copy(queue, d);
+  if (d.is_settled) return repeated_.on_copy(queue, std::move(d));
   set_notice_queue(d, c_.settings.settling.ended_queue);
   if (!d.msg.headers.empty() || !d.plain_headers.empty()) {
     take_plain_headers(c_, d);
     queues_.hear_of_shards(queue, d.msg);
     limited_.note_permits(d);  // a copy may have got permits of its own
   }
-  if (settled_ids_.contains(d.msg.id, same_as(queue, d))) return drop_copy(queue, d);
+  if (settled_ids_.contains(d.msg.id, same_as(queue, d))) return repeated_.on_copy(queue, std::move(d));
+  repeated_.on_first(queue, d);
   if (d.returns < 0) queue.uncounted = d.redelivered ? queue.uncounted + 1 : 0;
   if (d.was_returned()) sharing_.on_unclean_end(queue);
   if (!returned_.check(queue, d)) admit(queue, std::move(d));
 }
 
-void tracker::drop_copy(consumed_queue& queue, const delivery& d) {
+void tracker::drop_copy(consumed_queue& queue, const delivery& d, std::vector<result_chunk> replies) {
   lost_.log_copy(d.msg.id);
   planned nothing;
   nothing.what.token = d.token;
+  nothing.what.results = std::move(replies);
   nothing.began = false;
   settler_.settle({std::move(nothing), &queue});
 }
@@ -280,6 +286,10 @@ void tracker::on_lost(consumed_queue& queue, const std::vector<delivery_token>& 
              std::to_string(tokens.size()) + " of " + queue.name + "; they will be handed out again");
   sharing_.on_unclean_end(queue);
   for (const delivery_token token : tokens) {
+    if (repeated_.on_lost(token)) {
+      c_.events.post([this] { look_for_ends(); });
+      continue;
+    }
     if (limited_.on_lost(token) || returned_.on_lost(token) || quarantine_.on_lost(token) ||
         lost_.drop_waiting(token)) {
       continue;

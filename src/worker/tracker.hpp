@@ -22,6 +22,7 @@
 #include "worker/lost_deliveries.hpp"
 #include "worker/quarantine.hpp"
 #include "worker/recent_ids.hpp"
+#include "worker/repeated_requests.hpp"
 #include "worker/returned_deliveries.hpp"
 #include "worker/settler.hpp"
 #include "worker/sharing.hpp"
@@ -78,7 +79,7 @@ class tracker {
 
  private:
   void on_delivery(consumed_queue& queue, delivery&& d);
-  void drop_copy(consumed_queue& queue, const delivery& d);
+  void drop_copy(consumed_queue& queue, const delivery& d, std::vector<result_chunk> replies);
   /// Decides whether a valid delivery runs, waits, or goes elsewhere.
   void admit(consumed_queue& queue, delivery&& d, bool forgiven = false);
   void admit_waiting();
@@ -105,7 +106,7 @@ class tracker {
   void check_drained();
   [[nodiscard]] bool idle() const noexcept {
     return held_.empty() && settler_.idle() && limited_.idle() && returned_.idle() && quarantine_.idle() &&
-           lost_.idle();
+           lost_.idle() && repeated_.idle();
   }
 
   tracker_context c_;
@@ -116,6 +117,7 @@ class tracker {
   settler settler_;
   limited_jobs limited_;
   returned_deliveries returned_;
+  repeated_requests repeated_;
   checkpoints checkpoints_;
   job_starts starts_;
   batch_collector batches_;

@@ -10,6 +10,7 @@
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
 #include "transports/forwarding_transport.hpp"
+#include "transports/rpc_replies.hpp"
 #include "transports/with_store/begin_protocol.hpp"
 #include "transports/with_store/broker_protocol.hpp"
 #include "transports/with_store/hand_over_protocol.hpp"
@@ -81,6 +82,7 @@ class deduplicating_transport final : public forwarding_transport, parts::contro
       for (std::size_t i = 0; i < settlements.size(); ++i) {
         all.push_back({std::move(settlements[i]), answer.of(i)});
         deliveries_.begin_settling(all.back());
+        mark_request(all.back().what);
       }
       const auto is_plain = [](const routed_settlement& s) { return s.has_only_results(); };
       // While a program consumes, store_queues keeps the owner recent.
@@ -151,6 +153,18 @@ class deduplicating_transport final : public forwarding_transport, parts::contro
       seen.push_back(token);
     }
     if (to.on_lost && !seen.empty()) to.on_lost(std::move(seen));
+  }
+
+  void mark_request(settlement& s) {
+    const open_delivery* const from = deliveries_.find(s.token);
+    if (from == nullptr || !is_rpc_request(from->whole)) return;
+    // An id that was made for one publication needs no marker next to its results. Nothing waits for the store only
+    // because of this marker.
+    const bool ends_jobs = !s.results.empty() && !s.results.front().is_stored && !is_unique_id(from->whole.id);
+    const bool moves_jobs = !s.publish.empty() || (s.gates && !s.gates->parked.empty());
+    if (ends_jobs || (moves_jobs && (!s.records.empty() || how_it_is().state != health_state::connecting))) {
+      s.records.push_back(request_marker(from->whole));
+    }
   }
 
   void route(std::vector<routed_settlement> all) {

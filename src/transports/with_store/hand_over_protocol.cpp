@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <utility>
+#include <vector>
 
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
@@ -26,10 +27,13 @@ void hand_over_protocol::settle(routed_settlement s, const open_delivery& from) 
   // Another program may send an equal message again, and that is a new job.
   const bool may_be_new = !is_unique_id(from.whole.id) && !from.is_redelivery && from.move_marker.empty();
   exchanged_value marker{marker_name("moved", from.whole), may_be_new ? "*" : from.move_marker, value, kMarkerTtl};
+  std::vector<message> replies = sql_->replies.add_to(s.what);
   settlement stored = s.what;
   if (s.ended) stored.records.push_back(*s.ended);
   record_moves_without_results(stored, sql_->store, sql_->calls.events().wall());
-  auto on_answer = [this, value, s = std::move(s)](bool is_stored, const maybe_failure& why) mutable {
+  auto on_answer = [this, value, s = std::move(s), replies = std::move(replies)](bool is_stored,
+                                                                                 const maybe_failure& why) mutable {
+    if (is_stored) sql_->replies.send(replies);
     open_delivery* const d = deliveries_.find(s.what.token);
     if (d == nullptr) return deliveries_.fence(std::move(s));
     if (is_stored) return acknowledge(s, value);

@@ -56,7 +56,8 @@ class storing_transport final : public forwarding_transport, parts::result_store
     portion with;
     for (std::size_t i = 0; i < settlements.size(); ++i) {
       settlement& s = settlements[i];
-      (s.results.empty() && s.records.empty() && s.released.empty() ? without : with).add(i, std::move(s));
+      const bool has_new_results = !s.results.empty() && !s.results.front().is_stored;
+      (!has_new_results && s.records.empty() && s.released.empty() ? without : with).add(i, std::move(s));
     }
     all->open = with.places.empty() ? 1 : 2;
     // Settlements without results do not wait for the store.

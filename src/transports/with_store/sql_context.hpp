@@ -5,6 +5,7 @@
 
 #include "transports/with_store/hand_overs.hpp"
 #include "transports/with_store/open_calls.hpp"
+#include "transports/with_store/reply_outbox.hpp"
 #include "transports/with_store/store_owner.hpp"
 
 namespace leveret::core {
@@ -15,6 +16,7 @@ struct sql_context {
   const open_calls& calls;
   store_owner owner;
   hand_overs moves;
+  reply_outbox replies;
 };
 
 /// The results that their senders expect from the broker.

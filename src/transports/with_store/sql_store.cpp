@@ -186,7 +186,7 @@ class sql_store_transport final : public forwarding_transport, parts::gate_store
   }
 
  private:
-  // A sender whose result is not pushed after all finds it in the store.
+  // Leveret's own senders find a result in the store if it is not pushed after all. Other programs need the outbox.
   void settle_in_store(std::vector<settlement> all, std::function<void(std::vector<settle_outcome>)> then) {
     for (const settlement& s : all) {
       const auto is_new = [this](const message& m) { return !queues_.is_declared(m.queue); };
@@ -201,19 +201,24 @@ class sql_store_transport final : public forwarding_transport, parts::gate_store
                              });
     }
     std::vector<std::vector<result_chunk>> results;
+    std::vector<std::vector<message>> replies;
     results.reserve(all.size());
+    replies.reserve(all.size());
     for (settlement& s : all) {
+      replies.push_back(sql_->owner.hands_over() ? sql_->replies.add_to(s) : std::vector<message>());
       results.push_back(to_push(s.results));
       record_moves_without_results(s, sql_->store, calls_->events().wall());
     }
-    sql_->store.settle(std::move(all), [this, calls = calls_, results = std::move(results),
-                                        then = std::move(then)](std::vector<settle_outcome> outcomes) {
-      for (std::size_t i = 0; i < outcomes.size() && !calls->has_ended(); ++i) {
-        if (outcomes[i].status != settle_status::settled || results[i].empty()) continue;
-        broker_->push_results(results[i], [] {});
-      }
-      then(std::move(outcomes));
-    });
+    sql_->store.settle(std::move(all),
+                       [this, calls = calls_, results = std::move(results), replies = std::move(replies),
+                        then = std::move(then)](std::vector<settle_outcome> outcomes) {
+                         for (std::size_t i = 0; i < outcomes.size() && !calls->has_ended(); ++i) {
+                           if (outcomes[i].status != settle_status::settled) continue;
+                           sql_->replies.send(replies[i]);
+                           if (!results[i].empty()) broker_->push_results(results[i], [] {});
+                         }
+                         then(std::move(outcomes));
+                       });
   }
 
   /// If the store does not answer, `stats` has the broker's counts, and `glance` says that messages may be ready.
@@ -275,8 +280,8 @@ std::unique_ptr<transport> with_sql_store(std::unique_ptr<transport> broker, std
     store = with_signatures(std::move(store), keys);
   }
   const auto calls = std::make_shared<const open_calls>(l);
-  auto sql = std::make_unique<sql_context>(
-      sql_context{*broker, *store, *calls, {*store, owner, *calls}, {takes_jobs, keys, *calls}});
+  auto sql = std::make_unique<sql_context>(sql_context{
+      *broker, *store, *calls, {*store, owner, *calls}, {takes_jobs, keys, *calls}, {*broker, *store, *calls, lim}});
   broker = with_results(with_stored_delays(std::move(broker), *sql, lim), std::move(store), l, lim);
   broker = with_deduplication(std::move(broker), sql.get(), calls, lim);
   return std::make_unique<sql_store_transport>(std::move(broker), std::move(sql), calls, lim);

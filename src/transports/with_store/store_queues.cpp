@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <chrono>
+#include <cstdint>
 #include <utility>
 
 #include "base/faults.hpp"
@@ -16,12 +17,18 @@ constexpr std::chrono::seconds kPollStore{1};
 constexpr window kPublishWindow{256, 2u << 20};
 /// After this time without a confirmation, another worker may try.
 constexpr std::chrono::seconds kPublishPatience{30};
+/// The outbox of replies is a source as long as there is any other.
+constexpr subscription_id kOutboxSource = UINT64_MAX;
 
 }  // namespace
 
 void store_queues::follow(subscription_id id, const std::string& queue, window w, subscriber events) {
   const auto s = std::make_shared<source>(source{queue, w, std::move(events)});
   sources_.emplace(id, s);
+  if (sources_.size() == 1 && sql_.broker.behaviour().reply_queues) {
+    subscriber outbox{[this](const delivery& d) { sql_.replies.on_due(d); }, [](const auto&) {}, {}};
+    sources_.emplace(kOutboxSource, std::make_shared<source>(source{kReplyOutbox, kPublishWindow, std::move(outbox)}));
+  }
   if (!std::exchange(is_polling_, true)) return poll();
   sql_.owner.refresh(sql_.calls.guarded([this, s] { update(s); }));
 }
@@ -38,6 +45,7 @@ void store_queues::unfollow(subscription_id id) {
   if (!ended) return;
   ended.mapped()->is_followed = false;
   unsubscribe(*ended.mapped());
+  if (sources_.size() == 1) unfollow(kOutboxSource);
 }
 
 void store_queues::unfollow_all() {
@@ -70,7 +78,8 @@ void store_queues::poll() {
 }
 
 void store_queues::update(const source_ptr& s) {
-  if (!s->is_followed || !sql_.owner.may_work()) return unsubscribe(*s);
+  const bool may_read = s->queue == kReplyOutbox ? sql_.owner.hands_over() : sql_.owner.may_work();
+  if (!s->is_followed || !may_read) return unsubscribe(*s);
   if (s->subscription != 0) {
     const window w = window_of(*s);
     if (w.messages != s->given.messages || w.bytes != s->given.bytes) sql_.store.resize(s->subscription, s->given = w);

@@ -4,23 +4,27 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import runpy
+import sqlite3
 import subprocess
 import sys
 import uuid
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from decimal import Decimal
-from urllib.parse import quote
+from urllib.parse import quote, unquote, urlsplit
 
 import leveret
 import pika
 import pytest
+from leveret import _core
 from support.compiled import compiled
 from support.pages import blocks, write_file
 from support.paths import PLUGINS, PROGRAMS, ROOT
 from support.processes import PATIENCE, Broker, Worker, until
 from support.processes import leveret as run
+from support.proxy import ProxyProcess
 from support.redis_server import RedisServer
 
 pytestmark = [pytest.mark.long("starts workers"), pytest.mark.each_broker_in_ci]
@@ -35,6 +39,10 @@ app = leveret.App()
 def act(request: dict) -> dict:
     job, what = leveret.current_job(), request["do"]
     job.set_progress(0.5)
+    with open("runs", "a") as runs:
+        print(what, file=runs)
+    if job.retry_count < request.get("failures", 0):
+        raise ConnectionError("the bank is away")
     if what == "fail" and job.retry_count < 2:
         raise ConnectionError("the bank is away")
     if what == "crash" and job.retry_count == 0:
@@ -47,6 +55,8 @@ def act(request: dict) -> dict:
         pathlib.Path("held").touch()
         while not os.path.exists("go"):
             time.sleep(0.01)
+    if "error" in request:
+        raise leveret.Reject(request["error"])
     return {"text": "x" * request["size"]} if "size" in request else dict(job.headers)
 
 limit = leveret.at_most(1, header="tenant") if os.environ.get("LIMITED") else None
@@ -64,9 +74,9 @@ class Caller:
         self.reply_to = reply_to or channel.queue_declare("", exclusive=True).method.queue
         channel.basic_consume(self.reply_to, lambda *got: self.replies.append(got[2:]), auto_ack=True)
 
-    def worker(self, default=("--default-task", "act"), **variables):
+    def worker(self, default=("--default-task", "act"), url=None, **variables):
         (self.site.folder / "tasks.py").write_text(TASKS)
-        words = "--url", self.site.url, "--processes", "1", "--threads", "3", *default
+        words = "--url", url or self.site.url, "--processes", "1", "--threads", "3", *default
         return Worker("tasks:app", *words, cwd=self.site.folder, environment=os.environ | variables)
 
     def send(self, name, body=None, **properties):
@@ -85,6 +95,22 @@ class Caller:
     def call(self, name, body=None, **properties):
         self.send(name, body, **properties)
         return self.take(1)[name]
+
+    def runs(self):
+        return (self.site.folder / "runs").read_text().split()
+
+    @property
+    def store(self):
+        return unquote(self.site.url.partition("results=")[2])
+
+    def owed(self):
+        """Return how many replies are in the store's outbox."""
+        client = _core.Client(self.store, PATIENCE, 65536)
+        try:
+            outboxes = [each for each in client.stats("") if each["queue"] == "leveret.ended.leveret.replies"]
+            return sum(each["ready"] + each["delayed"] + each["running"] for each in outboxes)
+        finally:
+            client.close(PATIENCE)
 
     def run(self, *words):
         return run(*words, "--url", self.site.url)
@@ -227,6 +253,105 @@ def test_a_copy_with_other_headers_is_still_a_copy(connect):
         caller.call("fail")  # by now the first one is acknowledged
         caller.send("return", message_id="same", headers={"traceparent": "another"})
         worker.wait_log("duplicate_message")
+
+
+@pytest.mark.parametrize("store", ["sqlite", POSTGRESQL])
+def test_replies_outlast_a_worker_that_is_killed_after_it_has_stored_their_results(connect, store, tmp_path):
+    caller = connect(store)
+    port, keys = urlsplit(caller.site.url).port, {"LEVERET_SIGNING_KEYS": f"a:{'s' * 32} unsigned"}
+    with ProxyProcess(port) as proxy, leveret.App(caller.site.url) as app:
+        with caller.worker(url=caller.site.url.replace(f":{port}", f":{proxy.port}"), **keys) as worker:
+            caller.send("retried", {"do": "hold", "failures": 1}, message_id="a")
+            caller.send(b"\xff", {"do": "hold", "failures": 1, "error": "no"}, message_id="b")
+            caller.send("dead", {"do": "hold", "error": "no"}, message_id="c")
+            until(lambda: (tmp_path / "held").exists() and len(caller.runs()) == 5, "their last attempts run")
+            proxy.tell("blackhole up")
+            (tmp_path / "go").touch()
+            ends = ["succeeded", "dead", "dead"]
+            until(lambda: [app.job(f"{each}/1").state() for each in "abc"] == ends, "their results are stored")
+            worker.kill()
+        proxy.tell("reset")
+        assert list(app.jobs(state="scheduled")) == []
+        assert not [each for each in app.queues() if "replies" in each.name]
+
+    def states():
+        caller.channel.connection.sleep(0.05)
+        return {properties.correlation_id: json.loads(body).get("state") for properties, body in caller.replies}
+
+    with caller.worker(**keys):
+        until(lambda: states() == {"retried": None, b"\xff": "dead", "dead": "dead"}, "each call has its reply")
+        until(lambda: caller.owed() == 0, "the outbox is empty")
+    assert len(caller.runs()) == 5
+
+
+@pytest.mark.nightly("waits until replies are due")
+def test_the_outbox_keeps_a_refused_reply_for_an_hour_and_drops_that_of_a_caller_who_has_gone(connect):
+    caller = connect("sqlite")
+    caller.channel.queue_declare("full", durable=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    for queue in "full", "full", "full", "gone":
+        caller.send("reject", reply_to=queue)
+    with caller.worker() as worker:
+        until(lambda: caller.site.stats()["dead"] == 4, "the jobs have ended")
+        until(lambda: caller.owed() == 2, "two replies are left")
+        worker.stop()
+    assert caller.channel.basic_get("full", auto_ack=True)[0]
+    with closing(sqlite3.connect(caller.store.removeprefix("sqlite:///"))) as file, file:
+        file.create_function(
+            "aged", 1, lambda text: re.sub(rb"\d{13}$", lambda at: b"%d" % (int(at[0]) - 3600_000), text)
+        )
+        assert file.execute("UPDATE body SET headers = aged(headers)").rowcount == 2
+    with caller.worker() as worker:
+        worker.wait_log("replies_dropped")
+        until(lambda: caller.owed() == 0, "the outbox is empty")
+    assert caller.channel.basic_get("full", auto_ack=True)[0]
+
+
+@pytest.mark.parametrize("store", [None, "sqlite", "redis", POSTGRESQL])
+def test_a_finished_request_that_is_sent_again_gets_its_reply_and_with_a_store_does_not_run(connect, store):
+    caller = connect(store)
+    requests = {"a": {"do": "return"}, "b": {"do": "fail"}, "c": {"do": "reject"}, "d": job_line("return")}
+    requests["01936c7a-0000-7000-8000-000000000001"] = {"do": "fail"}
+    with caller.worker() as worker:
+        first = {name: caller.call("first", body, message_id=name) for name, body in requests.items()}
+        caller.call("fail")  # by now they are acknowledged
+        runs = caller.runs()
+        assert {name: caller.call("second", body, message_id=name) for name, body in requests.items()} == first
+        if store:
+            assert caller.call("first", requests["a"], message_id="a") == first["a"]
+            assert caller.runs() == runs
+        for number, size in enumerate((1, 2, 1, 2)):
+            reply = caller.call(str(number), {"do": "fail", "size": size}, message_id="used for two requests")
+            assert reply == answer({"text": "x" * size})
+        worker.stop()
+    assert store in {None, "redis"} or caller.owed() == 0
+
+
+@pytest.mark.parametrize("store", ["sqlite", POSTGRESQL])
+def test_a_request_that_is_sent_again_during_its_retry_gets_the_reply_of_that_retry(connect, store, tmp_path):
+    caller = connect(store, DIRECT)
+    request = {"do": "hold", "failures": 1}
+    with caller.worker() as worker:
+        caller.send("first", request, message_id="a")
+        until((tmp_path / "held").exists, "the retry runs")
+        caller.call("fail")  # by now the request is acknowledged
+        caller.send("second", request, message_id="a")
+        worker.wait_log("duplicate_message")
+        (tmp_path / "go").touch()
+        assert caller.take(2) == {"first": answer(NORTH), "second": answer(NORTH)}
+    assert caller.runs().count("hold") == 2
+
+
+@pytest.mark.nightly("runs 10,100 jobs")
+def test_more_missing_reply_queues_than_a_worker_remembers_hold_up_no_caller(connect):
+    caller = connect()
+    with caller.channel.connection.channel() as channel:
+        for number in range(10_100):
+            channel.basic_publish("", "calls", '{"do":"return"}', pika.BasicProperties(reply_to=f"gone-{number}"))
+    with caller.worker() as worker:
+        assert caller.call("return") == answer(NORTH)
+        until(lambda: len(caller.runs()) == 10_101, "all jobs have run")
+        assert worker.stop()["succeeded"] == 10_101
+    assert "replies_dropped" not in "".join(worker.log)
 
 
 def test_a_worker_with_signing_keys_ignores_headers(connect):

@@ -70,6 +70,12 @@ void reply_publisher::send(std::vector<result_chunk> results, wait_until until, 
   call::release(caller);
 }
 
+void reply_publisher::send_once(result_chunk result, transport::done then) {
+  add({message_of_result(std::move(result)), reply_kind::once, true, reactor::clock::now(),
+       std::make_shared<call>(call{std::move(then)})},
+      ++last_number_);
+}
+
 void reply_publisher::send_progress(outgoing progress, transport::done then) {
   const auto found = outboxes_.find(progress.routing_key);
   if (found != outboxes_.end() && (!found->second.problem.empty() || !found->second.waiting.empty())) {
@@ -80,9 +86,16 @@ void reply_publisher::send_progress(outgoing progress, transport::done then) {
       ++last_number_);
 }
 
+void reply_publisher::stop_waiting(reply& one, const std::string& problem) {
+  call::release(one.caller, one.kind == reply_kind::once ? failure{errc::refused, problem} : maybe_failure());
+}
+
 void reply_publisher::add(reply one, std::uint64_t number) {
   outbox& box = outboxes_[one.message.routing_key];
-  if (!box.problem.empty()) call::release(one.caller);
+  if (!box.problem.empty()) {
+    stop_waiting(one, box.problem);
+    if (one.kind == reply_kind::once) return;
+  }
   box.waiting_bytes += memory_of(one.message);
   waiting_bytes_ += memory_of(one.message);
   box.waiting.emplace(number, std::move(one));
@@ -102,7 +115,9 @@ void reply_publisher::pump(outbox& box) {
   const std::size_t most = box.problem.empty() ? kReplyWindow : now >= box.next_try ? 1 : 0;
   while (!box.waiting.empty() && box.unconfirmed.size() < most && box.unconfirmed_bytes < kReplyWindowBytes) {
     const std::uint64_t number = box.waiting.begin()->first;
-    reply& one = box.unconfirmed.emplace(number, take_first(box)).first->second;
+    reply first = take_first(box);
+    if (first.kind == reply_kind::once && !first.caller) continue;  // its caller tries again
+    reply& one = box.unconfirmed.emplace(number, std::move(first)).first->second;
     box.unconfirmed_bytes += one.message.data.size();
     std::vector<outgoing> going(1, one.message);
     going.front().is_reply = true;
@@ -127,7 +142,7 @@ void reply_publisher::on_answer(const std::string& queue, std::uint64_t number, 
     box.tries = box.misses = 0;
     gone_.erase(queue);
     call::release(one.caller);
-  } else if (one.kind == reply_kind::progress) {
+  } else if (one.kind == reply_kind::progress || (one.kind == reply_kind::once && !end.too_large)) {
     call::release(one.caller, why);
   } else if (end.too_large) {
     for (outgoing& part : fit(one.message, publisher_.largest(), {})) {
@@ -162,7 +177,7 @@ void reply_publisher::retry(outbox& box, reply one, std::uint64_t number, const 
 void reply_publisher::set_failing(outbox& box, const std::string& problem) {
   if (!std::exchange(box.problem, problem).empty()) return;
   for (replies* const all : {&box.unconfirmed, &box.waiting}) {
-    for (auto& [number, one] : *all) call::release(one.caller);
+    for (auto& [number, one] : *all) stop_waiting(one, problem);
   }
 }
 

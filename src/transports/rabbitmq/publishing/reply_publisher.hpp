@@ -27,6 +27,8 @@ class reply_publisher {
   };
   /// `then` may be called immediately.
   void send(std::vector<result_chunk> results, wait_until until, transport::done then);
+  /// For a caller that stores the result and tries again itself: it fails unless the broker confirms it.
+  void send_once(result_chunk result, transport::done then);
   /// Sends it once, unless its queue is failing or behind.
   void send_progress(outgoing progress, transport::done then);
 
@@ -37,7 +39,7 @@ class reply_publisher {
 
  private:
   struct call;
-  enum class reply_kind { progress, stored, needed };
+  enum class reply_kind { progress, stored, needed, once };
   struct reply {
     outgoing message;
     reply_kind kind;
@@ -58,6 +60,7 @@ class reply_publisher {
     reactor::clock::time_point next_try{};
   };
 
+  static void stop_waiting(reply& one, const std::string& problem);
   void add(reply one, std::uint64_t number);
   [[nodiscard]] reply take_first(outbox& box);
   void pump(outbox& box);

@@ -9,6 +9,7 @@
 #include "transports/join_notices.hpp"
 #include "transports/markers.hpp"
 #include "transports/rabbitmq/publishing/fitting.hpp"
+#include "transports/rpc_replies.hpp"
 
 namespace leveret::core::rabbitmq {
 namespace {
@@ -217,6 +218,14 @@ void sender::when_delays_ready(const std::string& queue, std::uint32_t level, st
 
 void sender::publish(std::vector<message> messages, reactor::clock::time_point deadline,
                      std::function<void(std::vector<publish_outcome>)> then) {
+  if (messages.size() == 1 && messages.front().queue == kReplyOutbox) {
+    const auto answer = [then = std::move(then)](const maybe_failure& why) {
+      then({{why ? publish_status::unknown : publish_status::accepted, why.value_or(failure{}), {}}});
+    };
+    owed_reply owed = owed_reply::read(messages.front());
+    if (owed.awaits_results()) return answer(failure{errc::unsupported, "a reply can wait only in a SQL store"});
+    return replies_.send_once(std::move(owed.chunk), answer);
+  }
   const auto group = std::make_shared<publish_group>(reactor_, messages.size(),
                                                      [then = std::move(then)](std::vector<publish_end> ends) {
                                                        std::vector<publish_outcome> outcomes;
