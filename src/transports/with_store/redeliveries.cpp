@@ -13,6 +13,7 @@
 #include "message/queue_names.hpp"
 #include "transports/early_ends.hpp"
 #include "transports/markers.hpp"
+#include "transports/rpc_replies.hpp"
 #include "transports/with_store/begin_protocol.hpp"
 
 namespace leveret::core {
@@ -133,7 +134,10 @@ void redeliveries::check_waiting() {
   bool any_from_gate = false;
   for (const checked& each : checking_) {
     const message& m = each.what.msg;
-    for (std::string& id : ids_of_ends(m)) ids.insert(std::move(id));
+    for (std::string& id : ids_of_ends(m)) {
+      if (is_rpc_address(m.reply)) ids.insert(request_marker_name(id));
+      ids.insert(std::move(id));
+    }
     if (starts_once(m)) ids.insert({marker_name("retried", m), marker_name("published", m)});
     if (sql_ == nullptr) ids.insert(marker_name("successor", m));
     any_from_gate = any_from_gate || (sql_ != nullptr && has_left_gate(m));
@@ -159,7 +163,6 @@ void redeliveries::check_waiting() {
   broker_.results()->fetch({ids.begin(), ids.end()}, [this, all](std::vector<result_chunk> chunks, const auto& why) {
     all->chunks = std::move(chunks);
     for (checked& each : checking_) {
-      if (sql_ != nullptr && starts_once(each.what.msg)) prevent_retry(each, all);
       if (sql_ == nullptr && !why) decide_successors(each, all);
     }
     on_answer(all, why);
@@ -214,23 +217,36 @@ void redeliveries::read_parked(checked& one, const answers_ptr& all, std::string
   sql_->gates()->read_entries({parked_gate(one.what.msg), {}, std::move(from)}, on_page);
 }
 
-// The broker may not have got the job's next message. So this writes that message's marker `begun`, which makes it a
-// copy, unless its job has begun already.
+// The broker may not have got the job's next message, or the worker with another copy is about to publish it. So this
+// writes that message's marker `begun`, which makes it a copy, unless its job has begun already. Of a message that the
+// broker has confirmed, it only reads whether an earlier delivery has done that.
 void redeliveries::prevent_retry(checked& one, const answers_ptr& all) {
-  const auto find_marker = [&](const char* kind) {
-    const std::string name = marker_name(kind, one.what.msg);
-    return std::find_if(all->chunks.begin(), all->chunks.end(), [&name](const auto& c) { return c.id == name; });
-  };
-  const auto marker = find_marker("retried");
-  one.goes_on_elsewhere = find_marker("published") != all->chunks.end();
-  if (marker == all->chunks.end() || one.goes_on_elsewhere) return;
-  ++one.what.session;  // this undoes the message's settlement, so its worker must not take it for a copy
-  ++all->open;
-  broker_.results()->exchange({marker->data, {}, one.what.msg.id, kMarkerTtl},
-                              [this, all, &one](const std::string& value, const maybe_failure& why) {
-                                one.goes_on_elsewhere = !why && value != one.what.msg.id;
-                                on_answer(all, why);
-                              });
+  const message& m = one.what.msg;
+  if (one.move_marker.rfind(kAllMoved, 0) == 0) return;
+  std::set<std::string> next;
+  std::set<std::string> published;
+  const std::string retried_name = marker_name("retried", m);
+  const std::string published_name = marker_name("published", m);
+  for (const result_chunk& chunk : all->chunks) {
+    if (chunk.id == retried_name) next.insert(chunk.data);
+    if (chunk.id == published_name) published.insert(chunk.data);
+  }
+  one.goes_on_elsewhere = next.empty() && !published.empty();  // the cap on results has dropped the older marker
+  if (one.goes_on_elsewhere) return;
+  if (const std::string valid = begin_protocol::successor_in(one.begin_marker); valid.find('\t') != std::string::npos) {
+    next.insert("begun" + valid.substr(valid.find('\t')));
+  }
+  next.erase(marker_name("begun", m));
+  for (const std::string& key : next) {
+    const bool is_published = published.count(key.substr(key.rfind('\t') + 1)) != 0;
+    exchange({key, {}, is_published ? std::string() : m.id, kMarkerTtl}, all, [&one](const std::string& value) {
+      if (value != one.what.msg.id) {
+        one.goes_on_elsewhere = true;
+      } else {
+        ++one.what.session;  // this undoes the message's settlement, so its worker must not take it for a copy
+      }
+    });
+  }
 }
 
 void redeliveries::decide_successors(checked& one, const answers_ptr& all) {
@@ -259,6 +275,13 @@ void redeliveries::decide_successors(checked& one, const answers_ptr& all) {
 void redeliveries::on_answer(const answers_ptr& all, const maybe_failure& why) {
   if (why) all->why = why;
   if (--all->open > 0 || calls_.has_ended()) return;
+  if (sql_ != nullptr && !all->why && !std::exchange(all->has_markers, true)) {
+    ++all->open;
+    for (checked& each : checking_) {
+      if (starts_once(each.what.msg)) prevent_retry(each, all);
+    }
+    return on_answer(all, {});
+  }
   if (all->why && !has_failed_ && warn_) {
     warn_("notes_not_read", all->why->text + "; messages that have come back wait until that works");
   }
@@ -284,7 +307,9 @@ void redeliveries::decide(checked&& one, const answers& all) const {
   d.is_settled =
       one.goes_on_elsewhere || one.is_void || one.move_marker.rfind(kAllMoved, 0) == 0 || !drop_marked(d.msg, gone);
   if (!d.is_settled && !whole.reply.empty() && is_unique_id(whole.id)) {
-    const std::vector<std::string> own = ids_of_ends(d.msg);
+    std::vector<std::string> own = ids_of_ends(d.msg);
+    const auto is_reused = [&all](const std::string& id) { return requests_with_id(id, all.chunks) > 1; };
+    if (is_rpc_address(whole.reply)) own.erase(std::remove_if(own.begin(), own.end(), is_reused), own.end());
     for (const result_chunk& chunk : all.chunks) {
       if (chunk.reply != kMarkersAddress && std::binary_search(own.begin(), own.end(), chunk.id))
         d.ends.push_back(chunk);

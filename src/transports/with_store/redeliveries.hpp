@@ -64,6 +64,7 @@ class redeliveries {
     std::vector<result_chunk> chunks{};
     std::optional<std::vector<report>> workers{};
     std::optional<unix_ms> intact_since{};
+    bool has_markers = false;  ///< all are read, and the requests that follow from them are made
   };
   using answers_ptr = std::shared_ptr<answers>;
 

@@ -342,6 +342,37 @@ TEST_P(hand_overs, a_redelivered_copy_of_a_payment_stops_the_move_of_the_other_o
   EXPECT_EQ(in_store().delayed, 0u);
 }
 
+TEST_P(hand_overs, a_redelivered_copy_of_a_payment_also_stops_a_move_through_the_broker) {
+  side a(*this, "a");
+  side b(*this, "a");
+  a.s.declare("next");
+  message m = payment();
+  a.s.must_publish({m});
+  subscription mover(a.s, "q", {1});
+  settlement move;
+  move.token = mover.next().token;
+  move.publish.emplace_back(payment()).queue = "next";
+  a.store->fails = true;  // so that the second try goes through the broker
+  EXPECT_EQ(a.s.settle(move).status, settle_status::failed);
+  a.store->fails = false;
+  m.id += "#copy";
+  m.headers.push_back({kHeaderCrashes, "0"});
+  b.s.must_publish({m});
+  subscription other(b.s, "q");
+  const delivery copy = other.next();
+  EXPECT_FALSE(copy.is_settled);
+  EXPECT_EQ(b.s.settle(beginning(copy)).status, settle_status::settled);
+  EXPECT_EQ(a.s.settle(move).status, settle_status::settled);
+  subscription third(a.s, "next");
+  EXPECT_EQ(a.s.settle(beginning(third.next())).status, settle_status::fenced);
+  mover.unsubscribe();
+  m.id += " that comes back after it has begun";
+  b.s.must_publish({m});
+  const delivery again = other.next();
+  EXPECT_FALSE(again.is_settled);  // or the job would have no end
+  EXPECT_NE(again.msg.find_header(kHeaderBegun), nullptr);
+}
+
 TEST_P(hand_overs, a_job_frees_its_key_when_it_ends_in_the_store) {
   side a(*this, "a");
   const auto send = [&a] {
