@@ -66,6 +66,9 @@ void init_gate_names(nb::module_& m) {
   m.def("limit_of_gate", &core::limit_of_gate, nb::arg("gate"));
   m.def("key_of_gate", &core::key_of_gate, nb::arg("gate"));
   m.def("behind_limit", &core::behind_limit, nb::arg("gate"));
+  m.def("line_gates", &core::line_gates, nb::arg("limit"));
+  m.def("is_line", &core::is_line, nb::arg("gate"));
+  m.def("gate_of_line", &core::gate_of_line, nb::arg("line"));
   m.def("gates_named", &core::gates_named, nb::arg("kind"), nb::arg("name"));
 }
 

@@ -53,7 +53,7 @@ nb::list read_gates(const client_handle& self, std::vector<std::string> names, s
     }
     out.append(struct_class("Gate")(lossy_text(g.gate), lossy_text(g.job), lossy_text(g.owner), g.entries, g.failed,
                                     g.sealed, g.most, g.held, g.waiting, held, g.waiting_since, g.running, g.planned,
-                                    g.planned_since, g.children));
+                                    g.planned_since, g.children, lossy_text(g.blocked_by)));
   }
   return out;
 }

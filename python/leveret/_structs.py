@@ -146,6 +146,7 @@ class Gate(NamedTuple):
     planned: int = 0
     planned_since: int = 0
     children: int = 0
+    blocked_by: str = ""
 
 
 class Server(NamedTuple):

@@ -1,7 +1,9 @@
 #include "gates/apply.hpp"
 
+#include <algorithm>
 #include <string>
 
+#include "gates/admission.hpp"
 #include "gates/children.hpp"
 #include "gates/journal.hpp"
 #include "gates/parking.hpp"
@@ -18,8 +20,16 @@ gate_answer apply_changes(gate_transaction& t, const gate_changes& changes) {
   for (const staged_message& one : changes.staged) stage_children(t, one);
   if (changes.opening) open_group(t, *changes.opening, answer);
   for (const set_limit& number : changes.numbers) set_number(t, number);
-  for (const permit_change& change : changes.permit_changes) change_permits(t, change);
-  for (const parked_message& one : changes.parked) park_message(t, one);
+  const auto move_messages = [&t](const auto& left) {
+    for (const permit_change& change : left.permit_changes) change_permits(t, change);
+    for (const parked_message& one : left.parked) park_message(t, one);
+  };
+  const auto has_variants = [](const parked_message& one) { return one.variants != nullptr; };
+  if (std::any_of(changes.parked.begin(), changes.parked.end(), has_variants)) {
+    move_messages(admit(t, changes));
+  } else {
+    move_messages(changes);
+  }
   finish_changes(t);
   return answer;
 }

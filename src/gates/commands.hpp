@@ -3,6 +3,7 @@
 
 #include <chrono>
 #include <cstdint>
+#include <memory>
 #include <optional>
 #include <string>
 #include <variant>
@@ -126,6 +127,21 @@ using permit_change = std::variant<release_permit, declare_limit, hold_gate, pla
 
 // ---- parking ----
 
+/// One of a job's limits, and the headers of its message if it must wait there.
+struct limit_variant {
+  std::string gate;
+  std::uint32_t most = 1;  ///< as in `acquire_permit`
+  permit_wait wait;
+  std::vector<header> headers;
+};
+
+/// The variants of a message whose job has several limits: see admission.hpp. Headers are signed, so the worker
+/// supplies all that the store may choose.
+struct admission {
+  std::vector<limit_variant> limits;  ///< at least one
+  std::vector<header> admitted;       ///< with all permits. Those of `limits` are its last gates
+};
+
 /// Parks a message with a single job, and creates its queue if necessary.
 ///
 /// It leaves immediately, and without a permit, if its job was cancelled at `since` or later. `control::cancel` does
@@ -144,6 +160,8 @@ struct parked_message {
   unix_ms since = 0;  ///< the job's `cancellable_since`
   gate_condition until;
   acquire_permit acquire = {};  ///< with a `permit_wait`, and only then
+  /// The store parks one of these instead, unless an earlier release has set up its PostgreSQL schema.
+  std::shared_ptr<const admission> variants = {};
 };
 
 /// Done in one transaction, in the order of the members. Then all messages that may leave their gates are let out.

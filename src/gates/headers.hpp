@@ -11,6 +11,8 @@ namespace leveret::core {
 
 /// The permits that the single job of a message has, or has when it leaves its gate: see `permits`.
 inline constexpr const char* kHeaderPermit = "x-leveret-permit";
+/// A digit for each limit of a job with several: how often it has waited there without its earlier permits.
+inline constexpr const char* kHeaderWaits = "x-leveret-waits";
 /// The gate with the steps of the message's single job, which has waited.
 inline constexpr const char* kHeaderSteps = "x-leveret-steps";
 

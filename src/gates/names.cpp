@@ -16,6 +16,7 @@ constexpr std::array<std::string_view, 11> kPrefixes{"job ",     "catch ", "told
 constexpr std::string_view kGroupReply = "gate:";
 constexpr std::string_view kUntilEnd = "00";
 constexpr std::string_view kCost = " cost=";
+constexpr char kLineMark = '\x1f';
 
 bool has_prefix(std::string_view text, std::string_view prefix) noexcept { return text.rfind(prefix, 0) == 0; }
 
@@ -122,5 +123,26 @@ std::string behind_limit(std::string_view gate) { return std::string(gate.substr
 std::string gates_named(gate_kind kind, std::string_view name) { return name_of(kind, name) + '\t'; }
 
 std::string_view gates_named_like(std::string_view gate) { return gate.substr(0, gate.find('\t') + 1); }
+
+std::string line_gate(std::string_view gate, std::uint32_t max_width, std::uint64_t hash) {
+  std::string line = line_gates(limit_of_gate(gate)) + std::to_string(max_width) + ' ' + std::to_string(hash);
+  return line.append(1, kLineMark).append(key_of_gate(gate));
+}
+
+std::string line_gates(std::string_view limit) { return std::string(limit) + kLineMark; }
+
+bool is_line(std::string_view gate) noexcept {
+  const std::size_t key = gate.rfind('\t') + 1;
+  return key < gate.size() && gate[key] == kLineMark && kind_of_gate(gate) == gate_kind::limit;
+}
+
+std::string gate_of_line(std::string_view line) {
+  return is_line(line) ? gate_of_key(limit_of_gate(line), line.substr(line.rfind(kLineMark) + 1)) : std::string(line);
+}
+
+std::uint32_t max_width_of(std::string_view line) {
+  const std::string_view key = key_of_gate(line);
+  return parse_number<std::uint32_t>(key.substr(1, key.find(' ') - 1)).value_or(1);
+}
 
 }  // namespace leveret::core

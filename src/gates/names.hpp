@@ -11,6 +11,7 @@
 /// | `sent GROUP` | a group of children: see `sent_children` | |
 /// | `ends GROUP` | how each of them ended, by its id | their parent |
 /// | `limit NAME⇥PER⇥BY⇥KEY` | | jobs that wait for a permit |
+/// | `limit NAME⇥PER⇥BY⇥␟WIDTH HASH␟KEY` | | a *line*: jobs that need the same gates of several limits |
 /// | `numbers NAME⇥PER⇥BY⇥` | what `set_limit` has set | |
 /// | `order QUEUE⇥00⇥*⇥KEY` | | jobs in strict order that wait for their turn (turns.hpp) |
 /// | `parked QUEUE⇥MESSAGE` | next to RabbitMQ: the jobs that have left that message for a gate | |
@@ -102,5 +103,17 @@ struct limit_name {
 [[nodiscard]] std::string gates_named(gate_kind kind, std::string_view name);
 /// That part of a gate's name.
 [[nodiscard]] std::string_view gates_named_like(std::string_view gate);
+
+// ---- of lines ----
+
+/// A line is a reserved key of one of its jobs' limits, because older workers lift unknown limits. No `key_text` has a
+/// control character. It has as many permits as `gate`, but at most `max_width`. `hash` tells it from other lines.
+[[nodiscard]] std::string line_gate(std::string_view gate, std::uint32_t max_width, std::uint64_t hash);
+/// What the names of a limit's lines begin with.
+[[nodiscard]] std::string line_gates(std::string_view limit);
+[[nodiscard]] bool is_line(std::string_view gate) noexcept;
+/// The `gate` of a line. Any other name stays as it is.
+[[nodiscard]] std::string gate_of_line(std::string_view line);
+[[nodiscard]] std::uint32_t max_width_of(std::string_view line);
 
 }  // namespace leveret::core

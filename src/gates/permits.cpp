@@ -182,17 +182,23 @@ void serve_waiting(gate_transaction& t, gate_row& g) {
   }
 }
 
+std::uint32_t number_in_force(const gate_transaction& t, const std::string& gate, std::uint32_t declared) {
+  const std::string name = numbers_gate(gate);
+  const std::optional<gate_row> numbers = name.empty() ? std::nullopt : t.peek(name);
+  if (!numbers) return declared;
+  for (const std::string& key : {stored_number_key(key_of_gate(gate)), stored_number_key(std::nullopt)}) {
+    const std::optional<gate_entry> entry = t.rows.gates.find_entry(*numbers, key);
+    if (entry) return read_set_limit(*entry).most.value_or(declared);
+  }
+  return declared;
+}
+
 }  // namespace
 
 std::int64_t most_of(const gate_transaction& t, const gate_row& g) {
-  const std::string name = numbers_gate(g.name);
-  const std::optional<gate_row> numbers = g.most == kNoLimit || name.empty() ? std::nullopt : t.peek(name);
-  if (!numbers) return g.most;
-  for (const std::string& key : {stored_number_key(key_of_gate(g.name)), stored_number_key(std::nullopt)}) {
-    const std::optional<gate_entry> entry = t.rows.gates.find_entry(*numbers, key);
-    if (entry) return read_set_limit(*entry).most.value_or(g.most);
-  }
-  return g.most;
+  if (g.most == kNoLimit) return g.most;
+  if (!is_line(g.name)) return number_in_force(t, g.name, g.most);
+  return std::min(max_width_of(g.name), number_in_force(t, gate_of_line(g.name), g.most));
 }
 
 void set_number(gate_transaction& t, const set_limit& number) {

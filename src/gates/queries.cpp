@@ -7,7 +7,7 @@
 namespace leveret::core {
 
 void add_longest_wait(std::vector<gate_info>& limits, std::string_view gate, unix_ms since) {
-  if (since == 0) return;
+  if (since == 0 || is_line(gate)) return;
   const std::string_view limit = gates_named_like(gate);
   if (limits.empty() || limits.back().gate != limit) limits.emplace_back().gate = limit;
   unix_ms& oldest = limits.back().waiting_since;

@@ -18,7 +18,7 @@ enum class gate_choice : std::uint8_t {
   in_use,   ///< a permit is held, or a message waits for one
   waiting,  ///< a message waits for a permit, or for the end of its permit's rest
   /// Instead of a page, an entry for each limit with such messages. It has only `gate`, which is a
-  /// `gates_named`, and `waiting_since`, which is that of the oldest message of all those gates.
+  /// `gates_named`, and `waiting_since`, which is that of the oldest message of all those gates. Lines are left out.
   longest_wait
 };
 
@@ -57,6 +57,8 @@ struct gate_info {
   std::uint64_t running = 0;  ///< holders whose permits have begun
   std::uint64_t planned = 0;  ///< holders whose messages wait for the end of a rest
   unix_ms planned_since = 0;  ///< the time in the id of the first of these to leave; 0: unknown
+  /// Of a line: the gate of a limit or another line at which its oldest parked holder waits. Empty if there is none.
+  std::string blocked_by = {};
 };
 
 /// Builds the answer for gate_choice::longest_wait. Gates must come in the order of their names. Ignores a `since` of

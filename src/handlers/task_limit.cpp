@@ -79,8 +79,7 @@ std::vector<task_limit> read_limits(std::string_view task, std::string_view sign
     limits.push_back(read_limit(task, each.raw_value()));
   }
   const auto rank = [](const task_limit& l) {
-    return std::tuple(!l.until_end, l.key.name.empty() && l.header.empty(), l.per.count() != 0,
-                      std::string_view(l.gates));
+    return std::tuple(!l.until_end, !l.has_key(), l.per.count() != 0, std::string_view(l.gates));
   };
   std::sort(limits.begin(), limits.end(), [&](const task_limit& a, const task_limit& b) { return rank(a) < rank(b); });
   const auto same = [](const task_limit& a, const task_limit& b) { return a.gates == b.gates; };

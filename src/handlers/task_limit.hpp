@@ -26,6 +26,7 @@ struct task_limit {
   bool until_end = false;            ///< a job keeps its permit through waits and retries: "until":"end"
   std::string gates;                 ///< its `limit_gates`
 
+  [[nodiscard]] bool has_key() const noexcept { return !key.name.empty() || !header.empty(); }
   /// The gate for a job. It ends with the `key_text`.
   [[nodiscard]] std::string gate_of(std::string_view line, bool foreign) const;
   /// How many permits a job needs, rounded up. Nullopt if its cost is not a number from 0 to `most`.

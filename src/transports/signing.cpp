@@ -52,6 +52,20 @@ void append_field(std::string& to, std::string_view field) {
   to.append(field);
 }
 
+void sign_parked(const signing_keys& keys, parked_message& p) {
+  keys.sign(p.msg);
+  if (!p.variants) return;
+  const auto sign = [&](std::vector<header>& headers) {
+    p.msg.headers.swap(headers);
+    keys.sign(p.msg);
+    p.msg.headers.swap(headers);
+  };
+  admission variants = *p.variants;
+  for (limit_variant& each : variants.limits) sign(each.headers);
+  sign(variants.admitted);
+  p.variants = std::make_shared<const admission>(std::move(variants));
+}
+
 /// Stands in front of each part that stores messages.
 class signed_transport final : public forwarding_transport,
                                parts::gate_store,
@@ -89,7 +103,7 @@ class signed_transport final : public forwarding_transport,
   }
   void change_gates(gate_changes changes, reply<gate_answer> then) override {
     for (staged_message& each : changes.staged) keys_->sign(each.msg);
-    for (parked_message& each : changes.parked) keys_->sign(each.msg);
+    for (parked_message& each : changes.parked) sign_parked(*keys_, each);
     broker_->gates()->change_gates(std::move(changes), std::move(then));
   }
   // Nothing from a message without a valid signature gets one: its rest keeps the old one, and workers refuse it.
@@ -223,7 +237,7 @@ void signing_keys::sign_all(settlement& s) const {
   for (message& m : s.publish) sign(m);
   for (message& m : s.notices) sign(m);
   if (!s.gates || s.gates->parked.empty()) return;
-  for (parked_message& each : s.changed_gates().parked) sign(each.msg);
+  for (parked_message& each : s.changed_gates().parked) sign_parked(*this, each);
 }
 
 signing_keys::verdict signing_keys::verify(const message& m) const {

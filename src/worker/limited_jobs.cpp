@@ -112,8 +112,6 @@ void limited_jobs::return_permits(planned& plan) {
   }
   const permits& lasting = held->second.lasting;
   const std::optional<std::vector<std::string>> passed = passed_on(plan.what, lasting.ticket);
-  // Only a job in strict order keeps its ticket when it gives up permits.
-  if (passed && (passed->empty() || !is_turn_gate(passed->front()))) return;
   message* const next = passed || lasting.gates.empty() ? nullptr : next_message(plan);
   if (next != nullptr) next->headers.push_back({kHeaderPermit, permits_text(lasting)});
   for (release_permit permit : held->second.all) {
@@ -188,7 +186,8 @@ bool limited_jobs::note_hold(const rate_hold& hold) {
   return true;
 }
 
-// The job keeps its place, and the permits that it has taken up to the held rate. The later ones serve other keys too.
+// The job keeps its place and the permit of the held rate. Its other permits would hold up jobs that lack this rate.
+// Only with a permit until its end does it keep the earlier ones too: see next_permit.cpp.
 bool limited_jobs::put_off(consumed_queue& queue, const delivery& d) {
   const unix_ms now = c_.events.wall();
   const unix_ms until = holds_.any(now) ? limits_.held_until(d.msg, holds_, c_.returner) : 0;
@@ -196,10 +195,16 @@ bool limited_jobs::put_off(consumed_queue& queue, const delivery& d) {
   std::optional<permits> held = permits_of(d.msg);
   const auto is_held = [&](const std::string& gate) { return holds_.end_of(gate) > now; };
   const bool has_permit = held && std::any_of(held->gates.begin(), held->gates.end(), is_held);
-  if (!has_permit && limits_.must_wait(d.msg, c_.returner)) return false;
+  // A job must not keep its line through a hold. So it first gets all its permits, or parks.
+  const bool has_line = held && std::any_of(held->gates.begin(), held->gates.end(), is_line);
+  if ((!has_permit || has_line) && limits_.must_wait(d.msg, c_.returner)) return false;
   planned plan = plan_return_as_new(d, now, c_.random, c_.returner);
-  for (; has_permit && !is_held(held->gates.back()); held->gates.pop_back()) {
-    plan.what.changed_gates().permit_changes.emplace_back(release_permit{held->gates.back(), held->ticket});
+  plan.began = false;
+  if (has_permit) {
+    std::vector<std::string>& gates = held->gates;
+    while (!is_held(gates.back())) gates.pop_back();
+    const auto first = std::find_if_not(gates.begin(), gates.end() - 1, is_turn_gate);
+    if (!read_limit_name(*first).until_end) gates.erase(first, gates.end() - 1);
   }
   for (message& m : plan.what.publish) {
     m.due = until;

@@ -5,7 +5,6 @@
 
 #include "codec/caught.hpp"
 #include "codec/foreign.hpp"
-#include "gates/turns.hpp"
 #include "message/queue_names.hpp"
 #include "settling/waits.hpp"
 
@@ -14,17 +13,6 @@ namespace {
 
 std::string_view line_at(const message& m, const std::vector<std::uint32_t>& offsets, std::uint32_t i) {
   return m.data.view().substr(offsets[i], offsets[i + 1] - 1 - offsets[i]);
-}
-
-/// The index of the limit for which a job must wait next, or the number of limits if it has all permits.
-std::size_t next_limit(const std::vector<std::string>& wanted, const std::optional<permits>& held) {
-  if (!held) return 0;
-  const std::vector<std::string> has(held->gates.begin() + (is_turn_gate(held->gates.front()) ? 1 : 0),
-                                     held->gates.end());
-  const auto is_held = [&has](const std::string& gate) { return std::find(has.begin(), has.end(), gate) != has.end(); };
-  if (std::all_of(wanted.begin(), wanted.end(), is_held)) return wanted.size();
-  // After a deployment has changed the limits, it starts again. Another order could deadlock.
-  return has.size() < wanted.size() && std::equal(has.begin(), has.end(), wanted.begin()) ? has.size() : 0;
 }
 
 }  // namespace
@@ -46,18 +34,17 @@ const registered_task* task_limits::task_of(const line_returner& returner) const
   return tasks_->find(job->task_with(default_task_));
 }
 
-std::vector<std::string> task_limits::gates_of(const message& m, std::string_view line,
-                                               const line_returner& returner) const {
-  std::vector<std::string> gates;
+needed_permits task_limits::needs_of(const message& m, std::string_view line, const line_returner& returner) const {
+  needed_permits needed;
   if (const registered_task* const task = task_of(returner)) {
     for (const task_limit& limit : task->limits) {
       if (limit.per.count() != 0 && m.find_header(kHeaderResumes) != nullptr) continue;
       const std::optional<std::uint32_t> cost = limit.cost_of(line, returner.identified()->foreign);
       if (!cost) return {};  // its attempt makes it dead
-      if (*cost > 0) gates.push_back(limit.gate_of(line, returner.identified()->foreign));
+      if (*cost > 0) needed.push_back({&limit, limit.gate_of(line, returner.identified()->foreign), *cost});
     }
   }
-  return gates;
+  return needed;
 }
 
 bool task_limits::must_wait(const message& m, line_returner& returner) const {
@@ -67,8 +54,7 @@ bool task_limits::must_wait(const message& m, line_returner& returner) const {
   for (std::uint32_t i = 0; i + 1 < offsets.size(); ++i) {
     const std::string_view line = line_at(m, offsets, i);
     static_cast<void>(returner.identify(m, line, i));
-    const std::vector<std::string> wanted = gates_of(m, line, returner);
-    if (next_limit(wanted, held) < wanted.size()) return true;
+    if (lacks_permit(needs_of(m, line, returner), held)) return true;
   }
   return false;
 }
@@ -78,17 +64,14 @@ planned task_limits::plan_parking(const delivery& d, const std::string& queue, u
   const message& m = d.msg;
   const std::vector<std::uint32_t> offsets = split_lines(m.data.view());
   const std::optional<permits> held = offsets.size() == 2 ? permits_of(m) : std::nullopt;
-  const std::string turn = turn_of(m);
   std::vector<parked_message> parked;
   std::vector<std::uint32_t> others;
   std::vector<std::chrono::milliseconds> spans;
   for (std::uint32_t i = 0; i + 1 < offsets.size(); ++i) {
     const std::string_view line = line_at(m, offsets, i);
     const job_identity who = returner.identify(m, line, i);
-    const registered_task* const task = task_of(returner);
-    std::vector<std::string> wanted = gates_of(m, line, returner);
-    const std::size_t next = next_limit(wanted, held);
-    if (task == nullptr || next == wanted.size()) {
+    const needed_permits needed = needs_of(m, line, returner);
+    if (!lacks_permit(needed, held)) {
       others.push_back(i);
       continue;
     }
@@ -100,21 +83,14 @@ planned task_limits::plan_parking(const delivery& d, const std::string& queue, u
     p.msg.due = kNeverDue;
     p.job = has_id ? std::string(who.id) : make_job_id(p.msg.id, 1);  // as the worker will know it
     p.since = cancellable_since(line);
-    p.until.gate = wanted[next];
-    p.acquire.ticket = held && (next > 0 || !turn.empty()) ? held->ticket : p.msg.id;
-    const auto is_next = [&p](const task_limit& each) { return each.gates == limit_of_gate(p.until.gate); };
-    const task_limit& limit = *std::find_if(task->limits.begin(), task->limits.end(), is_next);
-    p.acquire.most = limit.most;
-    const bool resumes = m.find_header(kHeaderResumes) != nullptr;
-    p.until.what = permit_wait{limit.cost_of(line, job.foreign).value_or(1), priority_of(origin_of(m)), resumes};
-    if (resumes) p.msg.headers.push_back({kHeaderResumes, "1"});
+    if (m.find_header(kHeaderResumes) != nullptr) p.msg.headers.push_back({kHeaderResumes, "1"});
     if (const std::string* const since = m.find_header(kHeaderUnknownSince)) {  // or it would be returned forever
       p.msg.headers.push_back({kHeaderUnknownSince, *since});
     }
-    wanted.resize(next + 1);
-    if (!turn.empty()) wanted.insert(wanted.begin(), turn);
-    p.msg.headers.push_back({kHeaderPermit, permits_text({p.acquire.ticket, origin_of(m), std::move(wanted)})});
-    if (std::find(spans.begin(), spans.end(), limit.per) == spans.end()) spans.push_back(limit.per);
+    ask_for_next_permit(p, m, needed, held);
+    for (const needed_permit& each : needed) {
+      if (std::find(spans.begin(), spans.end(), each.limit->per) == spans.end()) spans.push_back(each.limit->per);
+    }
   }
   // They have waited for their turn already.
   const bool has_priority = priority_of(m.queue) != job_priority::normal;
@@ -153,14 +129,16 @@ permit_returns task_limits::returns_of(const delivery& d, const permits& held, l
   const registered_task* const task = d.refused ? nullptr : task_of(d.msg, returner);
   permit_returns returns{{}, {held.ticket, held.origin, {}}};
   for (const std::string& gate : held.gates) {
-    const auto lasts = [&gate](const task_limit& own) { return own.until_end && own.gates == limit_of_gate(gate); };
+    const auto lasts = [&gate](const task_limit& own) {
+      return own.until_end && own.gates == limit_of_gate(gate) && !is_line(gate);
+    };
     if (is_turn_gate(gate) || (task != nullptr && std::any_of(task->limits.begin(), task->limits.end(), lasts))) {
       returns.lasting.gates.push_back(gate);
     }
     release_permit& back = returns.all.emplace_back(release_permit{gate, held.ticket});
     if (const auto found = by_gates_.find(limit_of_gate(gate)); found != by_gates_.end()) {
       back.most = found->second->most;
-      back.rest = found->second->per;
+      if (!is_line(gate)) back.rest = found->second->per;
     } else if (task != nullptr && !is_turn_gate(gate)) {
       back.most = kNoLimit;  // a deployment has removed the limit
     }

@@ -1,8 +1,8 @@
 /// Decides which jobs of a delivery must wait for a permit, and which permits a delivery gives back. Time and random
 /// numbers are passed in.
 ///
-/// Each job of a limited task is parked first, as a message of its own, once for each of its limits. There is no faster
-/// way, so there is no race between asking for a permit and waiting for one.
+/// Each job of a limited task is parked first, as a message of its own. There is no faster way, so there is no race
+/// between asking for a permit and waiting for one.
 #pragma once
 
 #include <map>
@@ -14,6 +14,7 @@
 #include "handlers/attempt.hpp"
 #include "handlers/registry.hpp"
 #include "settling/settling.hpp"
+#include "worker/next_permit.hpp"
 #include "worker/task_search.hpp"
 
 namespace leveret::core {
@@ -52,9 +53,8 @@ class task_limits {
  private:
   /// The task of the job that `returner` has identified last. Null if it is unknown.
   [[nodiscard]] const registered_task* task_of(const line_returner& returner) const;
-  /// The gates of that job of `m`, in the order of its task's limits.
-  [[nodiscard]] std::vector<std::string> gates_of(const message& m, std::string_view line,
-                                                  const line_returner& returner) const;
+  /// What that job of `m` needs.
+  [[nodiscard]] needed_permits needs_of(const message& m, std::string_view line, const line_returner& returner) const;
 
   const registry* tasks_;
   std::string default_task_;

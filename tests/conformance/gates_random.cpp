@@ -1,7 +1,10 @@
 // Random changes give the same gates and deliveries as on the memory transport. Rests and waits last hours, so the time
 // that the test takes changes nothing.
 #include <algorithm>
+#include <memory>
 #include <random>
+#include <set>
+#include <utility>
 
 #include "conformance/fixture.hpp"
 #include "conformance/gate_calls.hpp"
@@ -26,6 +29,7 @@ class random_changes {
 
   [[nodiscard]] texts all_gates() const {
     texts all = limits_;
+    all.push_back(line());
     for (const std::string& limit : limits_) all.push_back(core::numbers_gate(limit));
     for (const test_group& group : groups_) all.insert(all.end(), {group.steps, group.ends});
     return all;
@@ -33,6 +37,11 @@ class random_changes {
 
   core::result_chunk some_result() {
     return make_chunk(jobs_[0], core::reply_of_group(pick(groups_).name), 1 + below(9), std::to_string(below(100)));
+  }
+
+  /// The next job with several limits goes on with the ticket of this message, which has left its gate.
+  void go_on_with(const std::string& ticket) {
+    if (holder_.empty() && gone_on_.insert(ticket).second) holder_ = ticket;
   }
 
   gate_changes next() {
@@ -66,6 +75,30 @@ class random_changes {
   [[nodiscard]] std::uint32_t unit_of(const std::string& limit) const { return limit == limits_.front() ? 1 : 10; }
   const std::string& new_job() { return jobs_.emplace_back(fresh_job()); }
 
+  [[nodiscard]] std::string line() const { return core::line_gate(limits_.back(), 25, 7); }
+
+  /// A job with two or three limits. Its ticket may have the permit of a line or a limit.
+  core::parked_message with_variants() {
+    core::parked_message p = wanting_permit(pick(queues_), limits_.front(), 1, new_job());
+    if (!holder_.empty()) p.acquire.ticket = std::exchange(holder_, {});
+    const auto headers = [&p](const texts& gates) {
+      return std::vector<core::header>{
+          {core::kHeaderPermit, core::permits_text({p.acquire.ticket, p.msg.queue, gates})}};
+    };
+    core::admission all;
+    texts earlier{line()};
+    for (std::size_t i = below(2); i < limits_.size(); ++i) {
+      const std::string& gate = earlier.emplace_back(limits_[i]);
+      const std::uint32_t most = unit_of(gate) * (1 + below(30));
+      const core::permit_wait wait{1 + below(unit_of(gate))};
+      all.limits.push_back({gate, most, wait, headers(below(2) == 0 ? earlier : texts{line(), gate})});
+      tickets_.push_back({gate, p.acquire.ticket});
+    }
+    all.admitted = headers({earlier.begin() + 1, earlier.end()});
+    p.variants = std::make_shared<const core::admission>(std::move(all));
+    return p;
+  }
+
   void add_to(gate_changes& changes) {
     const std::uint32_t what = below(40);
     if (what < 2) {
@@ -82,9 +115,11 @@ class random_changes {
       if (what > 14) until.what = core::children_wait{1 + below(7)};
       const std::string job = below(3) == 0 ? some_job() : new_job();
       changes.parked.push_back(waiting_for(pick(queues_), until, job));
+    } else if (what < 21) {
+      changes.parked.push_back(with_variants());
     } else if (what < 28 || tickets_.empty()) {
       const std::string& queue = pick(queues_);
-      const std::string& limit = pick(limits_);
+      const std::string limit = below(5) == 0 ? line() : pick(limits_);
       changes.parked.push_back(wanting_permit(queue, limit, unit_of(limit) * (1 + below(4)), new_job()));
       changes.parked.back().until.what = core::permit_wait{unit_of(limit) > 1 ? 1 + below(15) : 1,
                                                            static_cast<core::job_priority>(below(3)), what % 3 == 0};
@@ -105,6 +140,8 @@ class random_changes {
   const texts queues_;
   texts limits_;
   std::vector<test_group> groups_;
+  std::string holder_;
+  std::set<std::string> gone_on_;
   texts jobs_{fresh_job()};
   std::vector<core::release_permit> tickets_;
 };
@@ -175,6 +212,11 @@ TEST_P(random_gates, changes_give_the_same_gates_and_deliveries_as_on_memory) {
                 std::tie(wanted.earlier, wanted.opening, wanted.detail));
     }
     ASSERT_EQ(state_of(s, gates, queues), state_of(expected, gates, queues));
+    for (const core::gate_info& g : read_gates(expected, {gates, {}, {}, {}, 1000, 1000})) {
+      for (const core::permit_holder& h : g.holders) {
+        if (browse_parked(expected, {}, h.job).entries.empty()) random.go_on_with(h.ticket);
+      }
+    }
     const std::string job = random.some_job();
     ASSERT_EQ(places_of(s, job), places_of(expected, job));
   }

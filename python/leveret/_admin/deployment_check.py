@@ -186,7 +186,7 @@ class DeploymentCheck:
                     id_ = (line.task and line.id) or f"{message.id}/{number}"
                     if id_ not in self._seen:
                         self._seen.add(id_)
-                        yield _Job(id_, message.id, text, line, message.gate)
+                        yield _Job(id_, message.id, text, line, message.blocker or message.gate)
 
     def _check(self, queue: str, jobs: list[_Job]) -> None:
         unread, too_new, time = self._unread(queue), self._too_new(jobs), now()

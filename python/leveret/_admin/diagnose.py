@@ -398,13 +398,15 @@ def _of_turn(client: Client, message: Message, depth: int, *, discreet: bool) ->
 
 
 def _of_limit(client: Client, message: Message, *, discreet: bool) -> str:
-    key = key_at(client, message.gate, _NAMED)
+    key = key_at(client, message.blocker or message.gate, _NAMED)
+    at_limit = key.info.waiting if key and message.blocker else 0
+    key = key or key_at(client, message.gate, _NAMED)  # the first jobs of its line wait only for a worker
     if key is None:
         return "It has just got the permit of its limit."
     rule = _rule(key, discreet=discreet)
     if message.due < NEVER:
         return f"It waits for its limit: {rule}. It may start {_moment(message.due)}."
-    before = message.jobs_before or 0
+    before = (message.jobs_before or 0) + at_limit
     behind = f" behind {'more than ' if message.more_before else ''}{counted(before, 'job')}" if before else ""
     said = f"It waits{behind} for its limit: {rule}."
     name = main_queue(message.queue)
@@ -415,7 +417,7 @@ def _of_limit(client: Client, message: Message, *, discreet: bool) -> str:
         return f'{said} No worker takes jobs from its queue "{name}"{_others(running)}. {_start(name)}'
     if key.info.per and key.info.most:
         own = message.cost
-        cost = (message.cost_before or before * own) + own
+        cost = (message.cost_before + at_limit if message.cost_before else before * own) + own
         turns = before // max(1, key.info.most * (before + 1) // cost) + 1  # only whole jobs fit into a span
         return f"{said} At this rate it starts in about {duration(max(1, turns * key.info.per))}, or later."
     return said + _of_permits(client, key.permits, key.info.running, running, discreet=discreet)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 import msgspec
 
 from leveret import _core
+from leveret._admin.lines import blockers
 from leveret._base.job_ids import is_made, made_at
 from leveret._jobs.steps_format import WOKEN
 
@@ -239,6 +240,8 @@ class Message(msgspec.Struct, frozen=True):
     cost: int = 1
     """How many permits it waits for."""
     cost_before: int = 0
+    blocker: str = ""
+    """If its gate is a line: the gate of the limit that holds that line up."""
 
     @property
     def waits_for(self) -> str:
@@ -249,7 +252,7 @@ class Message(msgspec.Struct, frozen=True):
         if kind is _core.GateKind.TOLD:
             return "answer:" + self.gate_key.partition("\n")[0]
         if kind in {_core.GateKind.LIMIT, _core.GateKind.TURN}:
-            return "limit:" + _core.read_limit_name(self.gate).name
+            return "limit:" + _core.read_limit_name(self.blocker or self.gate).name
         if self.gate_key.startswith(WOKEN):
             return "sleep:" + self.gate_key.removeprefix(WOKEN)
         return "children" if kind is _core.GateKind.ENDS else "sleep"
@@ -289,9 +292,18 @@ def job_of(line: bytes, id_: str, queue: str, state: str) -> Job:
     )
 
 
+def read_messages(client: Client, entries: object) -> list[Message]:
+    """Convert a list of the core's messages."""
+    found = msgspec.convert(entries, list[Message])
+    by_line = blockers(client, {each.gate for each in found})
+    return [
+        msgspec.structs.replace(each, blocker=by_line[each.gate]) if each.gate in by_line else each for each in found
+    ]
+
+
 def browse(client: Client, queue: str, state: str, limit: int, id_: str = "") -> list[Message]:
     """Return the first messages of a queue in a state. `id_` selects by a message's id, or a job's id in a line."""
-    return msgspec.convert(client.browse(queue, STATES[state], id_, "", limit)[0], list[Message])
+    return read_messages(client, client.browse(queue, STATES[state], id_, "", limit)[0])
 
 
 def messages(  # noqa: PLR0913 - those of Client.browse
@@ -303,7 +315,7 @@ def messages(  # noqa: PLR0913 - those of Client.browse
         entries, more = client.browse(queue, STATES[state], "", cursor, page, in_store=in_store)
         if not entries:
             return
-        yield from msgspec.convert(entries, list[Message])
+        yield from read_messages(client, entries)
         cursor = entries[-1]["cursor"]
 
 

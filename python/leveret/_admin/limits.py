@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from leveret import _core
+from leveret._admin.lines import jobs_in_lines, with_jobs_of
 from leveret._admin.search import Search
 from leveret._base.clock import now
 from leveret._base.job_ids import shown_id
@@ -98,21 +99,27 @@ def span(seconds: float) -> str:
 
 
 def key_at(client: Client, gate: str, holders: int = _HOLDERS) -> Key | None:
-    """Return the key of a gate; None if it is not in use."""
+    """Return the key of a gate, without the jobs that it holds up in lines. None if it is not in use."""
     return next(_with_numbers(client, client.read_gates([gate], holders=holders)), None)
 
 
 def keys(client: Client, name: str | None = None, key: str | None = None, holders: int = 1) -> Iterator[Key]:
-    """Yield the keys that are in use page by page: of all limits, or with a limit's name or with a value."""
+    """Yield the keys and the lines that are in use: of all limits, or with a limit's name or with a value."""
     for limit in limits_at(client, name):
-        yield from _keys(client, limit, key, holders, _PAGE, "in_use")
+        if key is not None:
+            yield from filter(None, [key_at(client, _core.gate_of_key(limit, key), holders)])
+        for page in _pages(client, limit if key is None else _core.line_gates(limit), holders, _PAGE, "in_use"):
+            yield from (each for each in _with_numbers(client, page) if key in {None, each.info.key})
 
 
 def all_limits(client: Client, name: str | None) -> Iterator[LimitInfo]:
     """Yield the keys that have running or waiting jobs, and then the others whose number was set."""
-    yield from (info for info, *_ in keys(client, name) if info.running or info.waiting)
+    in_lines = _in_lines(client)
+    for limit in limits_at(client, name):
+        pages = _with_lines(client, limit, _pages(client, limit, 1, _PAGE, "in_use"), in_lines)
+        yield from (info for page in pages for info, *_ in _with_numbers(client, page) if info.running or info.waiting)
     for numbers in limits_at(client, name, [_core.GateKind.NUMBERS]):
-        yield from (each.info for each in _idle_keys(client, numbers, None, _PAGE))
+        yield from (each.info for each in _idle_keys(client, numbers, None, _PAGE, in_lines))
 
 
 def longest_waits(client: Client) -> dict[str, float]:
@@ -122,6 +129,9 @@ def longest_waits(client: Client) -> dict[str, float]:
         if names := {_core.read_limit_name(limit).name: 0 for limit in limits_at(client, None, [kind])}:
             waits = client.read_gates(prefix=_core.gates_of_kind(kind), choice="longest_wait")
             since |= names | {_core.read_limit_name(each.name).name: each.waiting_since for each in waits}
+    for gate in _in_lines(client).values():
+        name = _core.read_limit_name(gate.name).name
+        since[name] = min(filter(None, [since.get(name), gate.waiting_since]), default=0)
     return {name: _seconds_since(at) for name, at in since.items()}
 
 
@@ -146,11 +156,16 @@ def find_limits(  # noqa: PLR0913 - each is named at the call
     found: list[Key] = []
     left_out: list[LeftOut] = []
     page, choice = min(most + 1, _PAGE), "waiting" if waiting else "in_use"
+    in_lines = _in_lines(client)
     kinds = _WITH_PERMITS if waiting else (*_WITH_PERMITS, _core.GateKind.NUMBERS)
     for limit in (limit for name in dict.fromkeys(names) or [None] for limit in limits_at(client, name, kinds)):
         search, room = Search(patience), most
         is_idle = _core.kind_of_gate(limit) is _core.GateKind.NUMBERS
-        listed = _idle_keys(client, limit, key, page) if is_idle else _keys(client, limit, key, _HOLDERS, page, choice)
+        listed = (
+            _idle_keys(client, limit, key, page, in_lines)
+            if is_idle
+            else _keys(client, limit, key, page, choice, in_lines)
+        )
         for looked_at, each in enumerate(listed):
             fits = is_idle or each.info.waiting or (each.info.running and not waiting)
             if (room == 0) if fits else search.over:
@@ -173,14 +188,15 @@ def limits_at(client: Client, name: str | None, kinds: Sequence[_core.GateKind] 
             after = _core.behind_limit(first[0].name)
 
 
-def _idle_keys(client: Client, numbers: str, key: str | None, page: int) -> Iterator[Key]:
+def _idle_keys(client: Client, numbers: str, key: str | None, page: int, in_lines: dict[str, Gate]) -> Iterator[Key]:
     """Yield the numbers of a limit that no key in use shows: that for all keys, and those of keys without jobs."""
     limit, more = _core.limit_of_numbers(numbers), True
     idle = key_of(limit)
     first: str | None = None
     while more:
         found, more = client.read_numbers(limit, [] if key is None else [key], first, page)
-        gates = client.read_gates([_core.gate_of_key(limit, own or "") for own, _ in found])
+        names = [_core.gate_of_key(limit, own or "") for own, _ in found]
+        gates = [*client.read_gates(names), *filter(None, map(in_lines.get, names))]
         in_use = {key_of(gate.name).info.key for gate in gates if gate.held or gate.waiting}
         for own, most in found:
             first, page = "" if own is None else f"{own}\0", _PAGE
@@ -188,23 +204,49 @@ def _idle_keys(client: Client, numbers: str, key: str | None, page: int) -> Iter
                 yield idle._replace(info=idle.info._replace(most=most, key=own), is_set=True)
 
 
-def _keys(client: Client, limit: str, key: str | None, holders: int, page: int, choice: str) -> Iterator[Key]:  # noqa: PLR0913, PLR0917 - two callers
-    if key is not None:
-        yield from filter(None, [key_at(client, _core.gate_of_key(limit, key), holders)])
-        return
+def _in_lines(client: Client) -> dict[str, Gate]:
+    return jobs_in_lines(client, limits_at(client, None, [_core.GateKind.LIMIT]))
+
+
+def _keys(  # noqa: PLR0913, PLR0917 - a part of find_limits
+    client: Client, limit: str, key: str | None, page: int, choice: str, in_lines: dict[str, Gate]
+) -> Iterator[Key]:
+    if key is None:
+        pages = _pages(client, limit, _HOLDERS, page, choice)
+    else:
+        gate = _core.gate_of_key(limit, key)
+        pages = iter([client.read_gates([gate], holders=_HOLDERS)])
+        in_lines = {gate: in_lines[gate]} if gate in in_lines else {}
+    for gates in _with_lines(client, limit, pages, in_lines):
+        yield from _with_numbers(client, gates)
+
+
+def _pages(client: Client, prefix: str, holders: int, page: int, choice: str) -> Iterator[list[Gate]]:
     after = ""
     while True:
-        gates = client.read_gates(prefix=limit, after=after, limit=page, holders=holders, choice=choice)
-        yield from _with_numbers(client, gates)
+        gates = client.read_gates(prefix=prefix, after=after, limit=page, holders=holders, choice=choice)
+        yield gates
         if len(gates) < page:
             return
         after, page = gates[-1].name, _PAGE
 
 
+def _with_lines(
+    client: Client, limit: str, pages: Iterator[list[Gate]], in_lines: dict[str, Gate]
+) -> Iterator[list[Gate]]:
+    """Yield the gates of a limit with the jobs that they hold up in lines, and without the lines themselves."""
+    left = {name: gate for name, gate in in_lines.items() if _core.limit_of_gate(name) == limit}
+    for page in pages:
+        yield [with_jobs_of(gate, left.pop(gate.name, None)) for gate in page if not _core.is_line(gate.name)]
+    if left:  # no job is parked at these gates themselves
+        stored = {gate.name: gate for gate in client.read_gates(list(left), holders=_HOLDERS)}
+        yield [with_jobs_of(stored[name], gate) if name in stored else gate for name, gate in sorted(left.items())]
+
+
 def key_of(gate: str) -> Key:
     """Return what the name of a gate says."""
     limit = _core.read_limit_name(gate)
-    key = _core.key_of_gate(gate) if limit.by else None
+    key = _core.key_of_gate(_core.gate_of_line(gate)) if limit.by else None
     info = LimitInfo(limit.name, None, limit.per_ms / 1000 or None, limit.by or None, key, 0, 0)
     return Key(info, [], "end" if limit.until_end else None, cost=limit.cost or None)
 
@@ -213,7 +255,7 @@ def _with_numbers(client: Client, gates: list[Gate]) -> Iterator[Key]:
     """Yield the keys of gates that belong to one limit."""
     if not gates:
         return
-    names = [_core.key_of_gate(gate.name) for gate in gates]
+    names = [_core.key_of_gate(_core.gate_of_line(gate.name)) for gate in gates]
     numbers = dict(client.read_numbers(_core.limit_of_gate(gates[0].name), [None, *names], page=len(names) + 1)[0])
     for gate, name in zip(gates, names, strict=True):
         key, in_code = key_of(gate.name), None if gate.most == _NO_LIMIT else gate.most

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import msgspec
 
-from leveret._admin.jobs import NEVER, DeadJob, Job, Message, Outcome, for_people, job_of, sent
+from leveret._admin.jobs import NEVER, DeadJob, Job, Message, Outcome, for_people, job_of, read_messages, sent
 from leveret._admin.queues import QueueStats, family, has_some, known_queues, maybe
 from leveret._admin.read_ahead import ahead
 from leveret._admin.steps import parent_of, steps_gate
@@ -89,7 +89,7 @@ def _look_up(client: Client, id_: str, queue: str | None, effort: str) -> Found:
         return Found(_job_in(view, None), None, view)
     if view.dead_record:
         return Found(DeadJob.read(view.dead_record).job(), None, view)
-    message = msgspec.convert(view.message, Message | None) if view.state in UNFINISHED else None
+    message = read_messages(client, [view.message])[0] if view.message and view.state in UNFINISHED else None
     # RabbitMQ may give a job up by itself, which leaves no result.
     may_be_dead = view.state == "dead" or not (can.keeps_results and (quick or view.state == "running"))
     if not can.shows_waiting_jobs and may_be_dead and not (message or view.state in FINAL or view.erased):

@@ -11,10 +11,8 @@ import time
 from itertools import chain, islice
 from typing import TYPE_CHECKING, NamedTuple
 
-import msgspec
-
 from leveret import _core
-from leveret._admin.jobs import Job, Message, messages
+from leveret._admin.jobs import Job, Message, messages, read_messages
 from leveret._admin.lookup import has_place
 from leveret._admin.names import is_notice, main_queue
 from leveret._admin.queues import has_some, known_queues
@@ -90,7 +88,8 @@ def _snapshot(client: Client, meant: Filter) -> tuple[list[tuple[str, Message]],
         return queue in meant.queues or main_queue(queue) in meant.queues if meant.queues else not is_notice(queue)
 
     seen, is_part = client.snapshot()
-    return [(state, msgspec.convert(each, Message)) for state, each in seen if is_meant(each["queue"])], is_part
+    found = zip(seen, read_messages(client, [each for _, each in seen]), strict=True)
+    return [(state, message) for (state, _), message in found if is_meant(message.queue)], is_part
 
 
 def _listed(client: Client, meant: Filter, states: list[str], places: dict[str, int]) -> Iterator[tuple[str, Message]]:

@@ -44,6 +44,16 @@ unix_ms parked_since(const gates& all, const std::string& name, const permit_hol
   return 0;
 }
 
+std::string blocker_of(const gates& all, const gate_info& line, unix_ms now) {
+  for (const permit_holder& holder : line.holders) {
+    for (const std::uint64_t number : all_with(all.parked_by_job, holder.job)) {
+      const parked_job& p = all.parked.at(number);
+      if (p.ticket == holder.ticket && p.place->first > now && p.until.gate != line.gate) return p.until.gate;
+    }
+  }
+  return {};
+}
+
 gate_info info_of(const gates& all, const std::string& name, const gate& g, std::size_t holders, unix_ms now) {
   gate_info info = g.row().info();
   if (!g.waiting.empty()) info.waiting_since = time_of(all.parked.at(*g.waiting.begin()).place->second->msg.id);
@@ -55,6 +65,7 @@ gate_info info_of(const gates& all, const std::string& name, const gate& g, std:
     ++(each.since > now ? info.planned : info.running);
     if (each.since > now && info.planned == 1) info.planned_since = parked_since(all, name, each);
   }
+  if (is_line(name)) info.blocked_by = blocker_of(all, info, now);
   info.holders.resize(std::min(info.holders.size(), holders));
   return info;
 }

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <chrono>
 #include <leveret/error.hpp>
+#include <map>
 #include <memory>
 #include <optional>
 #include <string>
@@ -135,6 +136,18 @@ std::vector<gate_info> gates_of(const rows& found) {
   return gates;
 }
 
+std::vector<gate_info> with_blockers(session& db, std::vector<gate_info> gates) {
+  std::map<std::string_view, gate_info*> lines;
+  array names(array::of::bytes);
+  for (gate_info& g : gates) {
+    if (is_line(g.gate) && lines.emplace(g.gate, &g).second) names.add(g.gate);
+  }
+  if (lines.empty()) return gates;
+  const rows found = db.call_newer("v1_blocked_by", {names}).value_or(rows());
+  for (const row& each : found) lines.at(each.view(0))->blocked_by = each.text(1);
+  return gates;
+}
+
 /// As `read_gates`, with the functions of a schema that is not upgraded. It asks for each key of a rate.
 std::vector<gate_info> read_gate_by_gate(session& db, gate_query query) {
   const bool wants_longest = query.choice == gate_choice::longest_wait;
@@ -182,7 +195,7 @@ void read_gates(requests& server, gate_query query, transport::reply<std::vector
   };
   const auto read = [query = std::move(query), wants_longest](session& db, const rows* found) {
     if (found == nullptr) return read_gate_by_gate(db, query);
-    if (!wants_longest) return gates_of(*found);
+    if (!wants_longest) return query.holders == 0 ? gates_of(*found) : with_blockers(db, gates_of(*found));
     std::vector<gate_info> limits;
     for (const row& each : *found) add_longest_wait(limits, each.view(0), time_of(each.view(1)));
     return limits;

@@ -246,13 +246,13 @@ TEST_F(limits, several_limits_and_shared_names_hold_together_without_a_deadlock)
   EXPECT_EQ(most_within(1s), 3U);
 }
 
-TEST_F(limits, a_job_is_delivered_once_more_for_each_limit_however_long_it_waits) {
+TEST_F(limits, a_job_with_two_limits_is_delivered_four_times_however_long_it_waits) {
   deploy({{"t", std::string(kTwoOfKey) + R"(,{"most":1,"per_ms":3600000})"}});
   const worker_process& worker = start_worker();
   for (int i = 0; i < 5; ++i) send(lines("t", "a"));
   pass(5h);
   EXPECT_EQ(attempts.size(), 5U);
-  EXPECT_EQ(worker.deliveries, 15U);
+  EXPECT_EQ(worker.deliveries, 3U + 4 * 4U);  // the first does not wait
 }
 
 TEST_F(limits, a_job_that_waits_for_a_retry_or_a_time_has_no_permit) {

@@ -55,11 +55,30 @@ void gate_rows::add(const gate_changes& changes, unix_ms now) {
     returned_.add_row(c.gate, c.ticket, c.most, c.rest_ms, std::int64_t{0}, c.hold_ms);
   }
   for (const parked_message& p : changes.parked) {
-    const stored_wait wait = stored_form(p.until);
-    parkings_.add_row(p.job, p.since, p.until.gate, as_bigint(wait.entries), wait.from, wait.to, p.acquire.ticket,
-                      std::int64_t{p.acquire.most}, p.msg.due - now);
-    add_message(parked_, 0, p.msg, now);
+    add_parked(0, p, now);
+    if (p.variants) add_variants(p, now);
   }
+}
+
+void gate_rows::add_parked(std::int64_t variant, const parked_message& p, unix_ms now) {
+  const stored_wait wait = stored_form(p.until);
+  parkings_.add_row(p.job, p.since, p.until.gate, as_bigint(wait.entries), wait.from, wait.to, p.acquire.ticket,
+                    std::int64_t{p.acquire.most}, p.msg.due - now);
+  add_message(parked_, variant, p.msg, now);
+}
+
+// sql/gates/stored_form.sql describes these rows.
+void gate_rows::add_variants(parked_message p, unix_ms now) {
+  p.msg.data = {};
+  std::int64_t variant = 0;
+  for (const limit_variant& limit : p.variants->limits) {
+    p.msg.headers = limit.headers;
+    p.until.what = limit.wait;
+    p.acquire.most = limit.most;
+    add_parked(++variant, p, now);
+  }
+  p.msg.headers = p.variants->admitted;
+  add_parked(variant + 1, p, now);
 }
 
 void gate_rows::add_ends(const result_chunk& chunk) {

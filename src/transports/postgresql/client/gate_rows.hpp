@@ -31,6 +31,9 @@ class gate_rows {
   [[nodiscard]] bool is_used() const noexcept { return is_used_; }
 
  private:
+  void add_parked(std::int64_t variant, const parked_message& p, unix_ms now);
+  void add_variants(parked_message p, unix_ms now);
+
   bool is_used_ = false;
   std::int64_t next_ref_ = 0;
   array kept_;

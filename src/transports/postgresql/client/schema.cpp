@@ -52,6 +52,8 @@ constexpr const char* kSqlFiles[] = {
     ,
 #include "transports/postgresql/sql/gates/permits.sql"
     ,
+#include "transports/postgresql/sql/gates/admission.sql"
+    ,
 #include "transports/postgresql/sql/gates/commands.sql"
     ,
 #include "transports/postgresql/sql/turns.sql"

@@ -253,7 +253,7 @@ BEGIN
   RETURN QUERY
   SELECT w.name, (SELECT id FROM body WHERE msg = w.msg) FROM (
     SELECT substr(gate, 1, position(decode('09', 'hex') IN gate)) AS name, min(msg) AS msg FROM delayed
-    WHERE parked AND due + 0 > now AND position(prefix IN gate) = 1 GROUP BY 1) w
+    WHERE parked AND due + 0 > now AND position(prefix IN gate) = 1 AND NOT is_line(gate) GROUP BY 1) w
   ORDER BY 1;
 END $$;
 

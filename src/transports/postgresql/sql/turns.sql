@@ -1,5 +1,5 @@
 R"sql(
--- Jobs in strict order join their gates: see src/message/turns.hpp.
+-- Jobs in strict order join their gates: see src/gates/turns.hpp.
 --
 -- A send on a transport's own connection parks its message. But an application's transaction must lock no gate, so its
 -- message is first an *arrival*: a row of `delayed` that is due, has a gate, and is not parked. The next v1_publish for

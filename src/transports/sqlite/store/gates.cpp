@@ -97,11 +97,22 @@ std::string gate_store::queue_name(std::int64_t queue) {
   return r.next() ? std::string(r.text(0)) : std::string();
 }
 
+std::string gate_store::blocker_of(const gate_row& line, unix_ms now) {
+  for (const permit_holder& holder : holders_of(line, line.held)) {
+    for (rows r = prepared(sql::kParkedJob).query(holder.job); r.next();) {
+      const parked_row p = parked_of(r);
+      if (p.ticket == holder.ticket && p.is_parked(now) && p.until.gate != line.name) return p.until.gate;
+    }
+  }
+  return {};
+}
+
 std::vector<gate_info> gate_store::longest_waits(const std::string& prefix, unix_ms now) {
   std::vector<gate_info> limits;
   std::int64_t oldest = 0;  // the message of the last of them
   rows r = prepared(sql::kParkedFrom).query(blob_view{prefix}, now);
   while (r.next() && r.blob(0).rfind(prefix, 0) == 0) {
+    if (is_line(r.blob(0))) continue;
     if (!limits.empty() && r.integer(1) > oldest && r.blob(0).rfind(limits.back().gate, 0) == 0) continue;
     if (rows id = prepared(sql::kMessageId).query(r.integer(1)); id.next()) {
       add_longest_wait(limits, r.blob(0), time_of(id.text(0)));
@@ -150,6 +161,7 @@ std::vector<gate_info> gate_store::read(const gate_query& query, unix_ms now) {
       info.planned_since = time_of(r.text(0));
     }
     info.holders = holders_of(g, holders);
+    if (is_line(name)) info.blocked_by = blocker_of(g, now);
   }
   return all;
 }

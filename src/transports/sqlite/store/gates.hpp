@@ -79,6 +79,7 @@ class gate_store {
   [[nodiscard]] std::optional<gate_row> find(const std::string& name);
   [[nodiscard]] std::vector<permit_holder> holders_of(const gate_row& g, std::int64_t limit);
   [[nodiscard]] std::vector<gate_info> longest_waits(const std::string& prefix, unix_ms now);
+  [[nodiscard]] std::string blocker_of(const gate_row& line, unix_ms now);
   [[nodiscard]] std::string queue_name(std::int64_t queue);
   /// Deletes the rows that `select` finds as key and size, until `budget` is used up.
   void drop_rows(const char* select, std::int64_t value, const char* drop, std::int64_t& budget);

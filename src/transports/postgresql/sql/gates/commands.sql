@@ -45,7 +45,7 @@ BEGIN
   PERFORM lock_gates(c.sealed || c.finished || ARRAY[(o.step[1]).gate, (o.ends[1]).gate] || ARRAY(
     SELECT gate FROM unnest(c.kept) UNION SELECT gate FROM unnest(c.entries)
     UNION SELECT gate FROM unnest(c.returned) UNION SELECT gate FROM unnest(c.parkings)
-    UNION SELECT (unnest(permits_in(headers))).gate FROM unnest(c.parkings, c.parked) WHERE ticket = ''));
+    UNION SELECT (unnest(permits_in(headers))).gate FROM unnest(c.parkings, c.parked) WHERE ticket = '' OR is_variant(ref)));
 END $$;
 
 -- The changes from `returned` on, and then all that may leave.
@@ -55,6 +55,11 @@ DECLARE
   waiting v1_limit_change[];
 BEGIN
   IF cardinality(c.parked) > 0 THEN
+    IF cardinality(c.parked) > 1 THEN
+      IF EXISTS (SELECT FROM unnest(c.parked) WHERE is_variant(ref)) THEN
+        c := admit(c);
+      END IF;
+    END IF;
     SELECT * INTO leaving, waiting FROM park(c);
   END IF;
   IF cardinality(c.entries) > 0 THEN

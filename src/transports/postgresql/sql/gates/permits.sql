@@ -9,10 +9,10 @@ BEGIN
   IF g.most = 4294967295 OR NOT is_kind(g.name, 'limit') THEN
     RETURN g.most;
   END IF;
-  RETURN coalesce((
+  RETURN least(max_width(g.name), coalesce((
     SELECT encode(e.value, 'escape')::bigint FROM unnest(ARRAY['='::bytea || its_key, '*']) wanted, LATERAL (
       SELECT value FROM entry WHERE gate = numbers_gate(g.name) AND key = wanted OFFSET 0) e
-    LIMIT 1), g.most);
+    LIMIT 1), g.most));
 END $$;
 
 -- After a number was raised: messages that wait for the end of a rest give back their permits, and wait in their old places.

@@ -56,4 +56,39 @@ RETURN c.ticket = '' AND c.most = 0;
 
 CREATE OR REPLACE FUNCTION resets_number(e v1_entry) RETURNS boolean LANGUAGE sql IMMUTABLE
 RETURN e.value = '' AND is_kind(e.gate, 'numbers');
+
+CREATE OR REPLACE FUNCTION gates_in(headers bytea) RETURNS bytea[] LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+  RETURN ARRAY(SELECT gate FROM unnest(permits_in(headers)));
+END $$;
+
+-- The variants of a parked message follow it in `parkings` and `parked`, with their number as `ref`, and without data.
+-- The last one is for a job with all permits. They repeat its gate, so an earlier release's `park` drops them as copies.
+CREATE OR REPLACE FUNCTION is_variant(ref bigint) RETURNS boolean LANGUAGE sql IMMUTABLE RETURN ref > 0;
+
+-- A row for each message with variants, in their order.
+CREATE OR REPLACE FUNCTION variants_in(c v1_gate_changes)
+RETURNS TABLE (job bytea, since bigint, ticket bytea, queue text, limits int, headers bytea[], costs bigint[], numbers bigint[])
+LANGUAGE sql STABLE AS $$
+  SELECT v.parked_job, v.since, v.ticket, v.queue, count(*)::int - 1, array_agg(v.headers ORDER BY v.ref),
+         array_agg(cost_in(v.from_key) ORDER BY v.ref), array_agg(v.most ORDER BY v.ref)
+  FROM unnest(c.parkings, c.parked) WITH ORDINALITY v WHERE is_variant(v.ref)
+  GROUP BY v.id, 1, 2, 3, 4 ORDER BY min(v.ordinality)
+$$;
+
+-- Replaces the message of each ticket by its chosen variant, and removes all other variants. One without a gate is due.
+CREATE OR REPLACE FUNCTION with_variants(c v1_gate_changes, tickets bytea[], chosen bigint[], waits_at bytea[])
+RETURNS v1_gate_changes LANGUAGE plpgsql AS $$
+BEGIN
+  SELECT array_agg(CASE WHEN its_gate IS NULL THEN (parked_job, since, '', 0, '', '', '', 0, 0)::v1_parking
+                   ELSE (parked_job, since, its_gate, entries, from_key, to_key, ticket, most, left_ms)::v1_parking END),
+         array_agg((ref, queue, id, reply, CASE WHEN its_gate IS NULL THEN 0 ELSE due END, jobs, priority, until, key_ms, key,
+                    job, headers, its_data)::v1_message)
+  INTO c.parkings, c.parked
+  FROM (SELECT p.*, lag(p.data, p.ref::int) OVER () AS its_data, coalesce(chosen[at], 0) AS wanted,
+               CASE WHEN at IS NULL THEN p.gate ELSE waits_at[at] END AS its_gate
+        FROM (SELECT *, array_position(tickets, ticket) AS at FROM unnest(c.parkings, c.parked) OFFSET 0) p) each
+  WHERE ref = wanted;
+  RETURN c;
+END $$;
 -- )sql"

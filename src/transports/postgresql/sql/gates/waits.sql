@@ -97,7 +97,7 @@ BEGIN
       SELECT ctid FROM once WHERE key = k.key AND names_job(value, k.job) AND expires + 0 < k.stays
       FOR NO KEY UPDATE SKIP LOCKED);
   END LOOP;
-  IF EXISTS (SELECT FROM unnest(c.parkings) WHERE ticket = '') THEN
+  IF EXISTS (SELECT FROM unnest(c.parkings) WHERE ticket = '' AND gate <> '') THEN
     -- The permits that only a dropped copy of a job had.
     waiting := waiting || ARRAY(
       SELECT held FROM unnest(c.parkings, c.parked) p, unnest(permits_in(CASE p.ticket WHEN '' THEN p.headers END)) held

@@ -114,7 +114,7 @@ BEGIN
     id bytea, time bigint, terminate boolean, msg bigint, removable boolean, key bytea, note bytea);
   CREATE TYPE v1_fact AS (name bytea, removed boolean, value bytea);
 
-  -- The structs of src/message/gates.hpp. A member that is one struct is an array with one element.
+  -- The structs of src/gates/commands.hpp. A member that is one struct is an array with one element.
   CREATE TYPE v1_kept_gate AS (gate bytea, job bytea, owner bytea, keep_ms bigint);
   CREATE TYPE v1_entry AS (ref bigint, gate bytea, key bytea, value bytea, failed boolean);
   -- Gives back the permit of `ticket`, unless that is null. `waiting` is 1 if the message `msg` begins to wait, and -1 if
