@@ -30,6 +30,10 @@ constexpr migration kMigrations[] = {
         "later columns",
 #include "transports/postgresql/sql/migrations/002_later_columns.sql"
     },
+    {
+        "places of cleaning",
+#include "transports/postgresql/sql/migrations/003_places_of_cleaning.sql"
+    },
 };
 constexpr const char* kSqlFiles[] = {
 #include "transports/postgresql/sql/waking.sql"

@@ -1,5 +1,53 @@
 R"sql(
--- Removes old cancellations and idle queues. v1_clean calls these functions while it has locked the row of `cleaning`.
+-- Parts of v1_clean, which has locked the row of `cleaning`: where it starts, old cancellations, and idle queues.
+--
+-- A *sweep* reads each index from its start. While an older snapshot is open, the next one would read all deleted rows
+-- again. So cleaning then goes on where it was. A row that was locked, or was committed after its expiry, waits for the
+-- next sweep. These columns of `cleaning` have the state:
+--
+--   swept_at, swept_by, swept_on  the time, transaction and server of the last sweep; `swept_at` is null during one
+--   first_expiry                  rows that expired earlier have been removed
+--   last_receipt                  the last token that was removed among the receipts of applications' transactions
+--   places, places_seen           the first `seq` of each queue that had ready messages in a snapshot; null after a sweep
+
+-- Sweeps are left out for at most an hour.
+CREATE OR REPLACE FUNCTION must_sweep(c cleaning, now bigint) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+  IF c.swept_at IS NULL OR c.swept_on <> server_id() OR abs(now - least(c.swept_at, c.time)) >= 3600000 THEN
+    RETURN true;
+  END IF;
+  RETURN pg_snapshot_xmin(pg_current_snapshot()) > c.swept_by AND NOT EXISTS (
+    SELECT FROM (SELECT backend_xmin FROM pg_stat_activity WHERE datname IS NULL OR datname = current_database()
+                 UNION ALL SELECT xmin FROM pg_replication_slots) snapshots (oldest)
+    WHERE oldest IS NOT NULL AND age(oldest) >= age(c.swept_by::xid));
+EXCEPTION WHEN insufficient_privilege THEN  -- some hosts hide these views
+  RETURN true;
+END $$;
+
+CREATE OR REPLACE FUNCTION ready_since(seen pg_snapshot) RETURNS TABLE (queue text, seq bigint) LANGUAGE sql STABLE AS $$
+  SELECT r.queue, r.seq FROM ended_between(seen, pg_current_snapshot()) e,
+         LATERAL (SELECT queue, seq FROM ready WHERE xid >= e.low AND xid < e.high OFFSET 0) r
+$$;
+
+-- Moves `places` to the current snapshot. STABLE gives all queries that one.
+CREATE OR REPLACE FUNCTION next_places(c cleaning, OUT places jsonb, OUT seen pg_snapshot) LANGUAGE plpgsql STABLE AS $$
+BEGIN
+  seen := pg_current_snapshot();
+  IF c.places_seen IS NULL THEN
+    WITH RECURSIVE head AS (
+      (SELECT queue, seq FROM ready ORDER BY queue, seq LIMIT 1)
+      UNION ALL
+      SELECT r.* FROM head, LATERAL (SELECT queue, seq FROM ready WHERE queue > head.queue ORDER BY queue, seq LIMIT 1) r)
+    SELECT jsonb_object_agg(queue, seq) INTO places FROM head;
+  ELSE
+    SELECT jsonb_object_agg(lowest.name, r.seq) INTO places
+    FROM (SELECT name, min(place) AS place
+          FROM (SELECT key, value::bigint FROM jsonb_each(c.places)
+                UNION ALL SELECT * FROM ready_since(c.places_seen)) known (name, place)
+          GROUP BY name) lowest,
+         LATERAL (SELECT seq FROM ready WHERE queue = lowest.name AND seq >= lowest.place ORDER BY seq LIMIT 1) r;
+  END IF;
+END $$;
 
 -- The values of all members "id" in a message. Some may be arguments.
 CREATE OR REPLACE FUNCTION ids_in(data bytea) RETURNS SETOF bytea LANGUAGE plpgsql STABLE AS $$

@@ -12,9 +12,16 @@ DECLARE
   gone bigint[] := ARRAY(SELECT o.owner FROM owner o WHERE NOT is_alive(o));
   returning_to text[] := ARRAY(SELECT DISTINCT queue FROM leased WHERE gone <> '{}' AND owner = ANY (gone));
   subscribed jsonb := (SELECT jsonb_object_agg(c.name, c.consumers) FROM consumers_of(nullif(wanted, '')) c);
+  heads jsonb;
+  heads_seen pg_snapshot;
 BEGIN
+  -- Behind an old snapshot, an empty queue still has all its deleted rows: see expiring.sql.
+  SELECT places, places_seen INTO heads, heads_seen FROM cleaning WHERE swept_on = server_id() AND time > now_ms() - 60000;
   RETURN QUERY
-  SELECT q, q = ANY (returning_to) OR (SELECT seq FROM ready WHERE queue = q ORDER BY seq DESC LIMIT 1) IS NOT NULL,
+  SELECT q, q = ANY (returning_to)
+            OR (SELECT seq FROM ready WHERE queue = q AND seq >= CASE WHEN heads_seen IS NULL THEN 0 ELSE (heads -> q)::bigint END
+                ORDER BY seq DESC LIMIT 1) IS NOT NULL
+            OR heads_seen IS NOT NULL AND q = ANY (ARRAY(SELECT DISTINCT queue FROM ready_since(heads_seen))),
          coalesce(subscribed -> q, '0')::bigint
   FROM queue_names(wanted) q ORDER BY q COLLATE "C";
 END $$;

@@ -260,22 +260,30 @@ DECLARE
   removed bigint;
   sent_to text;
   more boolean;
+  sweeps boolean;
+  last_time bigint;
 BEGIN
   PERFORM commit_quickly();
   SELECT * INTO c FROM cleaning WHERE goes_on OR abs(now - time) >= 4000 FOR UPDATE SKIP LOCKED;
   IF NOT FOUND THEN
     RETURN false;
   END IF;
+  last_time := least(c.time, now);
+  sweeps := must_sweep(c, now);
+  IF sweeps THEN
+    SELECT 0, 0, NULL, NULL, NULL INTO c.first_expiry, c.last_receipt, c.swept_at, c.places, c.places_seen;
+  END IF;
   IF abs(now - c.time) >= 4000 THEN
     -- Counts up to the last result of the previous time, because results before that one are committed by now.
     c.result_bytes := c.result_bytes
       + (SELECT coalesce(sum(octet_length(data)), 0) FROM result WHERE n > c.counted AND n <= c.seen);
     c.counted := c.seen;
-    c.seen := greatest(c.seen, (SELECT max(n) FROM result));
+    c.seen := greatest(c.seen, (SELECT max(n) FROM result WHERE n > c.seen));
     c.time := now;
   END IF;
   WITH gone AS (
-    DELETE FROM result WHERE n = ANY (ARRAY(SELECT n FROM result WHERE expires <= now ORDER BY expires LIMIT step))
+    DELETE FROM result WHERE n = ANY (ARRAY(
+      SELECT n FROM result WHERE expires BETWEEN c.first_expiry AND now ORDER BY expires LIMIT step))
     RETURNING n, octet_length(data) AS bytes)
   SELECT count(*) = step, greatest(c.result_bytes - coalesce(sum(bytes) FILTER (WHERE n <= c.counted), 0), 0)
   INTO more, c.result_bytes FROM gone;
@@ -287,32 +295,50 @@ BEGIN
     SELECT * INTO freed, more FROM drop_early(c.result_bytes - cap, c.counted, step / 5);
     c.result_bytes := greatest(c.result_bytes - freed, 0);
   END IF;
-  UPDATE cleaning SET time = c.time, result_bytes = c.result_bytes, counted = c.counted, seen = c.seen;
 
   WITH gone AS (
     DELETE FROM receipt WHERE ctid = ANY (ARRAY(
-      SELECT ctid FROM receipt WHERE expires <= now AND expires <> 1 ORDER BY expires LIMIT step FOR UPDATE SKIP LOCKED))
-    RETURNING expires, answer
+      SELECT ctid FROM receipt WHERE expires = 0 AND token > c.last_receipt ORDER BY token LIMIT step FOR UPDATE SKIP LOCKED))
+    RETURNING token, answer
   )
-  SELECT count(*), string_agg(DISTINCT answer, ' ') FILTER (WHERE expires = 0 AND answer NOT LIKE 'priority/%')
-  INTO removed, sent_to FROM gone;
+  SELECT count(*), string_agg(DISTINCT answer, ' ') FILTER (WHERE answer NOT LIKE 'priority/%'), coalesce(max(token), c.last_receipt)
+  INTO removed, sent_to, c.last_receipt FROM gone;
   -- The queues of v1_publish_in_transaction.
   PERFORM announce(name) FROM (SELECT DISTINCT name FROM string_to_table(sent_to, ' ') name WHERE name <> '') names;
   more := more OR removed = step;
+  DELETE FROM receipt WHERE ctid = ANY (ARRAY(
+    SELECT ctid FROM receipt WHERE expires BETWEEN greatest(c.first_expiry, 2) AND now  -- telling.sql uses 1
+    ORDER BY expires LIMIT step FOR UPDATE SKIP LOCKED));
+  GET DIAGNOSTICS removed = ROW_COUNT;
+  more := more OR removed = step;
   DELETE FROM once WHERE ctid = ANY (ARRAY(
-    SELECT ctid FROM once WHERE expires <= now ORDER BY expires LIMIT step FOR UPDATE SKIP LOCKED));
+    SELECT ctid FROM once WHERE expires BETWEEN c.first_expiry AND now ORDER BY expires LIMIT step FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS removed = ROW_COUNT;
   more := more OR removed = step;
   DELETE FROM report WHERE ctid = ANY (ARRAY(
     SELECT ctid FROM report
-    WHERE expires <= now AND id <> ALL (ARRAY(SELECT id FROM renewed_report WHERE kind = 'worker' AND beat IS NOT NULL))
+    WHERE expires BETWEEN c.first_expiry AND now
+      AND id <> ALL (ARRAY(SELECT id FROM renewed_report WHERE kind = 'worker' AND beat IS NOT NULL))
     ORDER BY expires LIMIT step FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS removed = ROW_COUNT;
   more := more OR removed = step;
-  more := clean_cancelled(now, step) OR more;
-  PERFORM clean_queues(now);
   more := let_out_told(step) OR more;
-  more := clean_gates(now, step) OR more;
+  more := clean_gates(c.first_expiry, now, step) OR more;
+  IF sweeps THEN
+    more := clean_cancelled(now, step) OR more;
+    PERFORM clean_queues(now);
+    IF NOT more THEN
+      SELECT now, pg_current_xact_id(), server_id() INTO c.swept_at, c.swept_by, c.swept_on;
+    END IF;
+  ELSE
+    -- It comes last, because a snapshot may count this transaction as ended.
+    SELECT * INTO c.places, c.places_seen FROM next_places(c);
+    -- The receipt of a late commit may have been passed over.
+    PERFORM announce(name) FROM jsonb_object_keys(c.places) name;
+  END IF;
+  UPDATE cleaning SET time = c.time, result_bytes = c.result_bytes, counted = c.counted, seen = c.seen,
+    swept_at = c.swept_at, swept_by = c.swept_by, swept_on = c.swept_on, places = c.places, places_seen = c.places_seen,
+    last_receipt = c.last_receipt, first_expiry = CASE WHEN more THEN c.first_expiry ELSE last_time END;
   RETURN CASE WHEN more OR NOT EXISTS (
     SELECT FROM once WHERE key = 'dropped results' AND expires + 0 >= c.time + 7 * 86400000) THEN more END;
 END $$;

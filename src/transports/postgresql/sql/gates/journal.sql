@@ -94,9 +94,10 @@ END $$;
 
 -- One step of v1_clean. Returns true if there may be more. A gate goes when its entries are gone, and then the gates
 -- that it owns expire.
-CREATE OR REPLACE FUNCTION clean_gates(now bigint, step bigint) RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION clean_gates(since bigint, now bigint, step bigint) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
-  expired bytea[] := ARRAY(SELECT name FROM gate WHERE expires <= now ORDER BY expires LIMIT step FOR UPDATE SKIP LOCKED);
+  expired bytea[] := ARRAY(
+    SELECT name FROM gate WHERE expires BETWEEN since AND now ORDER BY expires LIMIT step FOR UPDATE SKIP LOCKED);
   g record;
   removed bigint := 0;
   orphans bigint;
@@ -112,7 +113,7 @@ BEGIN
       removed := removed + g.entries;
     END LOOP;
     expired := ARRAY(SELECT name FROM gate WHERE name = ANY (expired) AND entries = 0);
-    UPDATE gate SET expires = 0 WHERE ctid = ANY (ARRAY(
+    UPDATE gate SET expires = since WHERE ctid = ANY (ARRAY(
       SELECT ctid FROM gate WHERE owner = ANY (expired) AND owner <> '' AND expires IS NULL FOR UPDATE SKIP LOCKED));
     GET DIAGNOSTICS orphans = ROW_COUNT;
     DELETE FROM rest WHERE gate = ANY (expired);
@@ -124,7 +125,7 @@ BEGIN
   END IF;
   -- Fewer, because each may be large.
   DELETE FROM staged WHERE ctid = ANY (ARRAY(
-    SELECT ctid FROM staged WHERE expires <= now ORDER BY expires LIMIT step / 10 FOR UPDATE SKIP LOCKED));
+    SELECT ctid FROM staged WHERE expires BETWEEN since AND now ORDER BY expires LIMIT step / 10 FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS removed = ROW_COUNT;
   RETURN removed = step / 10;
 END $$;
