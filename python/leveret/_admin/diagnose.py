@@ -19,6 +19,7 @@ from leveret._admin.names import is_notice, is_ordered, is_side_queue, main_queu
 from leveret._admin.pauses import paused_queues
 from leveret._admin.queue_notes import notes_of
 from leveret._admin.queues import known_queues, stats_of
+from leveret._admin.result_cap import with_drops
 from leveret._admin.steps import group_at, name_of_wait, unfinished_child
 from leveret._admin.versions import returned_until
 from leveret._admin.wording import counted, first_of, joined
@@ -245,9 +246,10 @@ def _of_missing(client: Client, view: JobView) -> str:
         return "It has finished, and was erased."
     if view.state == "pending":
         return f"It has no result, and was not found: {CUT_SHORT}" if view.cut_short else "It has just been sent again."
-    return (
+    return with_drops(
+        client,
         f"{client.where()} has no trace of it: it was never sent there, or it has finished and its result was not "
-        "kept or has expired."
+        "kept or has expired.",
     )
 
 

@@ -12,6 +12,7 @@ import msgspec
 from leveret._admin.jobs import NEVER, DeadJob, Job, Message, Outcome, for_people, job_of, read_messages, sent
 from leveret._admin.queues import QueueStats, family, has_some, known_queues, maybe
 from leveret._admin.read_ahead import ahead
+from leveret._admin.result_cap import with_drops
 from leveret._admin.steps import parent_of, steps_gate
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import is_made, shown_id
@@ -176,8 +177,9 @@ def _why_not_found(client: Client, view: JobView) -> str:
         return "it has finished, and was erased"
     if not can.shows_waiting_jobs:
         stored = ", scheduled, parked" if can.keeps_gates else ""
-        return f"it waits, or {gone}; RabbitMQ can show only running{stored} and dead jobs"
-    return f"it {gone}" + (f"; or it waits for a retry or has an id of its own: {CUT_SHORT}" if view.cut_short else "")
+        return with_drops(client, f"it waits, or {gone}; RabbitMQ can show only running{stored} and dead jobs")
+    unread = f"; or it waits for a retry or has an id of its own: {CUT_SHORT}" if view.cut_short else ""
+    return with_drops(client, f"it {gone}{unread}")
 
 
 def final_state(client: Client, id_: str) -> str | None:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from leveret._base.errors import Unsupported
+from leveret._base.errors import Error, Unsupported
 
 if TYPE_CHECKING:
     from leveret._core import Client
@@ -36,6 +37,11 @@ class ResultCap(NamedTuple):
             f"{when}; raise the cap with leveret retention --cap, or lower keep_finished"
         )
 
+    def added_to(self, text: str) -> str:
+        """Return a text with a sentence about the cap, if that has lately dropped something."""
+        stem = text.removesuffix(".")
+        return f"{stem}. The {self}{text.removeprefix(stem)}" if self.dropped_bytes else text
+
 
 def read_cap(client: Client) -> ResultCap:
     """Ask the store. Raises Unsupported unless it is SQLite or PostgreSQL."""
@@ -45,6 +51,13 @@ def read_cap(client: Client) -> ResultCap:
         )
     dropped, last, _ = map(int, (client.exchange(_DROPPED, "", "", 0) or "0 0 0").split())
     return ResultCap(int(client.exchange(_CAP, "", "", 0) or _DEFAULT), dropped, last if dropped else None)
+
+
+def with_drops(client: Client, text: str) -> str:
+    """Do what `ResultCap.added_to` does, if the store has a cap and lets this role see it."""
+    with suppress(Error):
+        return read_cap(client).added_to(text)
+    return text
 
 
 def set_cap(client: Client, size: int) -> None:

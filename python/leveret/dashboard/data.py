@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from leveret._admin.calls import parameters_of
@@ -12,11 +14,12 @@ from leveret._admin.learned import learned_by
 from leveret._admin.limits import find_limits
 from leveret._admin.lookup import Details, find_job, look_up
 from leveret._admin.names import main_queue
+from leveret._admin.result_cap import read_cap
 from leveret._admin.steps import KeptStep, children_of, having_steps, steps_of
-from leveret._base.errors import NotFound
+from leveret._base.errors import Error, NotFound, PublishRefused, Unsupported
 from leveret._base.job_ids import shown_id, with_slash
 from leveret.dashboard import job_lists
-from leveret.dashboard.errors import status_of
+from leveret.dashboard.errors import Refused, status_of
 from leveret.dashboard.filters import ON_PAGE
 from leveret.dashboard.health import health
 from leveret.dashboard.history import SPANS, History, now_ms
@@ -53,6 +56,7 @@ class Data:
         self._watch = watch
         self._history = history
         self._hiding = hiding
+        self._sees_cap = True
         self.names: dict[str, Callable[[dict[str, str]], dict[str, Any]]] = {
             "overview": self._overview,
             "queues": lambda _: {"queues": _queues(self._watch.now())},
@@ -92,6 +96,9 @@ class Data:
             seen, away = seen._replace(rates=PerSecond({}, {}, {})), True
         if outage := self._broker.store_outage():
             told = {"level": "bad", "text": f"RabbitMQ answers, but {outage}"}
+        elif not away and self._sees_cap:
+            with suppress(Error, Refused):  # the next look at the broker reports that
+                told["text"] = self._broker.ask(partial(self._with_drops, text=told["text"]))
         return {
             "time": now,
             "health": told,
@@ -103,6 +110,13 @@ class Data:
             "chart": history.chart(span, now),
             "since": history.since(),
         }
+
+    def _with_drops(self, client: Client, text: str) -> str:
+        try:
+            return read_cap(client).added_to(text)
+        except (PublishRefused, Unsupported):  # PostgreSQL would log each question of a reader's role
+            self._sees_cap = False
+            return text
 
     def _jobs(self, query: dict[str, str]) -> dict[str, Any]:
         answer = job_lists.jobs(self._broker, self._hiding, query)
