@@ -119,6 +119,17 @@ void init_ending(nb::module_& m, nb::class_<client_handle>& client) {
       .def("cancel_children", blocking(&core::client::cancel_children), nb::arg("parents"),
            nb::arg("terminate") = false, "Cancels the children of jobs, and theirs.")
       .def(
+          "find_without_record",
+          [](const client_handle& self, const std::string& cursor) {
+            const core::record_page page =
+                without_gil(self, [&](core::client& c) { return c.find_without_record(cursor); });
+            nb::list messages;
+            for (const core::record_page::entry& each : page.entries) messages.append(lossy_text(each.message_id));
+            return nb::make_tuple(messages, page.next);
+          },
+          nb::arg("cursor"), nb::sig("def find_without_record(self, cursor: str) -> tuple[list[str], str | None]"),
+          "Returns a page of the messages that have a result without a record, and the cursor of the next page.")
+      .def(
           "read_records",
           [](const client_handle& self, const std::string& part, const std::string& cursor) {
             const core::record_page page =

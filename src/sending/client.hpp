@@ -148,9 +148,10 @@ class client {
   void check_access(const std::string& queue);
   /// Waiting and running messages. Throws unsupported, not_found.
   [[nodiscard]] message_page browse(const browse_query& query);
-  /// As in transports/parts/, like the next one. A broker without an index finds nothing.
+  /// As in transports/parts/, like the next two. A broker without an index finds nothing.
   [[nodiscard]] found_messages find_message(const message_search& search);
   [[nodiscard]] record_page read_records(const std::string& part, const std::string& cursor);
+  [[nodiscard]] record_page find_without_record(const std::string& cursor);
   /// Returns dead jobs to `queue`: all of them, or those in `ids`. Each keeps its id, starts again with all its
   /// retries, does not expire, and sends its result to the same address. A job that no worker would accept (malformed)
   /// stays. Returns how many were replayed. Throws not_found.

@@ -92,6 +92,12 @@ record_page client::read_records(const std::string& part, const std::string& cur
   });
 }
 
+record_page client::find_without_record(const std::string& cursor) {
+  return state_->wait_for<record_page>([&](transport& t, const auto& then) {
+    results_of(t, "find results without a record").find_without_record(cursor, then);
+  });
+}
+
 void client::keep_record(result_chunk record) {
   state_->wait_done(
       [&](transport& t, const auto& then) { results_of(t, "store results").keep_results({std::move(record)}, then); });

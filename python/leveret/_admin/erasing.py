@@ -10,7 +10,8 @@ import shlex
 import time
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from leveret._admin.finished import capped_jobs, recorded_jobs
+from leveret._admin.brokers import is_in_process
+from leveret._admin.finished import capped_jobs, jobs_without_record, recorded_jobs
 from leveret._admin.job_filter import filter_of_arguments, undecided_text
 from leveret._admin.lookup import has_place
 from leveret._admin.names import without_suspects
@@ -19,7 +20,7 @@ from leveret._admin.search import Filter, all_jobs
 from leveret._admin.unfinished import unfinished_jobs
 from leveret._admin.wording import counted, first_of
 from leveret._base.clock import now
-from leveret._base.errors import NotFound
+from leveret._base.errors import NotFound, Unsupported
 from leveret._base.job_ids import is_made, shown_id, split_id, uuid_as_text, with_slash
 from leveret._base.long_action import LongAction, logged
 from leveret._jobs.states import FINISHED, UNSEEN
@@ -107,11 +108,31 @@ def choose(client: Client, meant: Filter, action: LongAction | None = None) -> C
         if action is not None:
             action.progress.jobs = len(is_finished)
     is_finished |= dict.fromkeys(_unlisted(client, meant, is_finished, undecided), True)
+    bare, warning = _without_record(client, meant)
+    is_finished |= dict.fromkeys(bare, True)
     since: dict[str, list[int]] = {}
     for id_, time_ in filter(is_finished.get, is_finished):
         since.setdefault(id_, []).extend(() if is_made(id_) else (time_,))
     unfinished = [id_ for (id_, _), finished in is_finished.items() if not finished]
-    return Chosen([*since], sorted(queues), unfinished, since, undecided, _unsearched(client, meant))
+    warnings = "\nIt also ".join(filter(None, (_unsearched(client, meant), warning)))
+    return Chosen([*since], sorted(queues), unfinished, since, undecided, warnings)
+
+
+def _without_record(client: Client, meant: Filter) -> tuple[list[tuple[str, int]], str]:
+    """Return the matching jobs of which only the result is stored, or else a warning if some may match."""
+    can = client.abilities()
+    if not can.keeps_results or meant.reasons or meant.cause or (meant.states and "succeeded" not in meant.states):
+        return [], ""
+    stay = "which stay for up to a day if keep_finished is shorter. Erase them by their ids"
+    try:
+        if meant.all and not meant.queues:
+            return [*jobs_without_record(client)], ""
+        count = sum(1 for _ in jobs_without_record(client))
+    except Unsupported:  # Redis, memory, or PostgreSQL before `leveret setup`
+        is_sure = can.keeps_records and is_in_process(client.where())  # elsewhere, workers have their own settings
+        return [], "" if is_sure else f"could not search for results without a record, {stay}"
+    remedy = "or together with all succeeded jobs of all tasks: leveret jobs erase --state succeeded"
+    return [], f"could not search {counted(count, 'result')} without a record, {stay}, {remedy}" if count else ""
 
 
 def _unsearched(client: Client, meant: Filter) -> str:

@@ -4,12 +4,18 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgspec
 
 from leveret._admin.calls import part_of
 from leveret._admin.jobs import Job, job_of, sent
 from leveret._admin.names import main_queue
+from leveret._base.clock import now
+from leveret._base.job_ids import is_made, made_at
 from leveret._jobs.last_start import last_start
+from leveret._jobs.result_chunks import ChunkReader, Row
 from leveret._jobs.states import FINAL
 
 if TYPE_CHECKING:
@@ -21,6 +27,7 @@ if TYPE_CHECKING:
 _AT_ONCE = 100
 """Messages whose results are fetched together."""
 _CAPPED = re.compile(rb',"capped":true,"cut_from":[0-9]+}$', re.MULTILINE)
+_SENT_IN = re.compile(rb'\{"line":1,"count":0,"state":"replayed","message":"([^"]+)"')
 _NUMBERED = re.compile(r"(?:[0-9]{1,18}(?:\.[0-9]{1,18})?)?")
 
 
@@ -110,6 +117,32 @@ def capped_jobs(client: Client, meant: Filter) -> Iterator[Job]:
         for _, ended in jobs_of(client, [each for each in page if _CAPPED.search(each.data or b"")], states):
             jobs = (each.job() for each in ended if _CAPPED.search(each.view.line))
             yield from (job for job in jobs if rest.fits(job) and (not queues or main_queue(job.queue) in queues))
+
+
+def jobs_without_record(client: Client) -> Iterator[tuple[str, int]]:
+    """Yield the ids of the succeeded jobs of which only the result is stored. Raises Unsupported without SQL.
+
+    Each comes with the latest `since` that it can have, so that an action spares a later job with the same id.
+    """
+    reader, seen = ChunkReader(msgspec.Raw), set[str]()
+    after: str | None = ""
+    while after is not None:
+        page, after = client.find_without_record(after)
+        messages = [*set(page) - seen]
+        seen.update(messages)
+        for start in range(0, len(messages), _AT_ONCE):
+            ends: dict[str, dict[int, Row[Any]]] = {each: {} for each in messages[start : start + _AT_ONCE]}
+            since = {each: 0 if is_made(each) else now() for each in ends}
+            for message, _, _, data in client.fetch_results([*ends]):
+                if since[message] and (note := _SENT_IN.match(data)):  # the sender's clock may be ahead
+                    since[message] = max(since[message], made_at(note[1].decode()))
+                reader.read(data, sys.maxsize, ends[message], replays=True)
+            for message, number, _, _ in client.recorded_jobs([*ends]):
+                ends[message].pop(number, None)
+            for message, rows in ends.items():
+                yield from (
+                    (f"{message}/{line}", since[message]) for line, row in rows.items() if row.state == "succeeded"
+                )
 
 
 def recorded_jobs(client: Client, meant: Filter) -> Iterator[Job]:

@@ -70,6 +70,12 @@ class result_store : public part {
   /// The records that contain `part`, which is lower-case ASCII without `%`, `_` and `\`, and matches upper case too.
   /// An empty cursor starts with the newest one.
   virtual void read_records(const std::string& part, const std::string& cursor, reply<record_page> then) = 0;
+  /// A page of the messages that have a handler's result, and no record for its job. Entries have only `message_id`,
+  /// which may repeat. Only SQL stores can find them.
+  // NOLINTNEXTLINE(performance-unnecessary-value-param): other stores keep it
+  virtual void find_without_record(const std::string& /*cursor*/, reply<record_page> then) {
+    then({}, failure{errc::unsupported, "cannot find results without a record: use SQLite or PostgreSQL"});
+  }
   virtual void erase(erasure what, done then) = 0;
   /// If the key's value is `expected`, it becomes `value`; if it was empty before, it expires after `ttl`. An empty
   /// string means no value. Returns the value after this step. In memory: errc::unsupported.

@@ -321,6 +321,22 @@ void read_records(requests& server, const std::string& part, const std::string& 
   });
 }
 
+void find_without_record(requests& server, const std::string& cursor, transport::reply<record_page> then) {
+  server.ask<record_page>("find results without a record", std::move(then), [cursor](session& db) {
+    const std::optional<rows> found = db.call_newer("v1_without_record", {word{cursor}, std::int64_t{kRecordPageRows}});
+    if (!found) throw_error(errc::unsupported, "cannot find results without a record: run leveret setup");
+    record_page page;
+    for (const row& each : *found) {
+      if (each.is_null(0)) {
+        page.next = std::to_string(each.number(1));
+      } else {
+        page.entries.push_back({each.text(0), {}, {}});
+      }
+    }
+    return page;
+  });
+}
+
 browse_page read_dead_page(const rows& found, const std::string& queue, std::size_t limit) {
   browse_page page;
   for (const row& each : found) {

@@ -29,6 +29,7 @@ class queue_counter {
 void glance(requests& server, const std::string& queue, transport::reply<std::vector<queue_stats>> then);
 void browse(requests& server, const browse_query& query, transport::reply<message_page> then);
 void find_message(requests& server, const message_search& search, transport::reply<found_messages> then);
+void find_without_record(requests& server, const std::string& cursor, transport::reply<record_page> then);
 void read_records(requests& server, const std::string& part, const std::string& cursor,
                   transport::reply<record_page> then);
 void browse_dead(requests& server, const std::string& queue, const std::string& cursor, std::size_t limit,

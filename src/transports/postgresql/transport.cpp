@@ -97,6 +97,9 @@ class postgresql_transport final : public database_transport, parts::transaction
   void replace_waiting(job_replacement what, reply<bool> then) override {
     postgresql::replace_waiting(requests_, std::move(what), std::move(then));
   }
+  void find_without_record(const std::string& cursor, reply<record_page> then) override {
+    postgresql::find_without_record(requests_, cursor, std::move(then));
+  }
   void read_records(const std::string& part, const std::string& cursor, reply<record_page> then) override {
     postgresql::read_records(requests_, part, cursor, std::move(then));
   }

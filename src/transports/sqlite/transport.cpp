@@ -148,6 +148,11 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
            [what = std::move(what)](store& db, const seat&, unix_ms now) { return db.replace_waiting(what, now); });
   }
 
+  void find_without_record(const std::string& cursor, reply<record_page> then) override {
+    look("find results without a record", then,
+         [cursor](store& db, const seat&, unix_ms) { return db.find_without_record(cursor); });
+  }
+
   void read_records(const std::string& part, const std::string& cursor, reply<record_page> then) override {
     look("read records", then,
          [part, cursor](store& db, const seat&, unix_ms) { return db.read_records(part, cursor); });

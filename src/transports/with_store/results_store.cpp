@@ -114,6 +114,9 @@ class storing_transport final : public forwarding_transport, parts::result_store
   void keep_results(std::vector<result_chunk> results, done then) override {
     results_.keep_results(std::move(results), std::move(then));
   }
+  void find_without_record(const std::string& cursor, reply<record_page> then) override {
+    results_.find_without_record(cursor, std::move(then));
+  }
   void read_records(const std::string& part, const std::string& cursor, reply<record_page> then) override {
     results_.read_records(part, cursor, std::move(then));
   }

@@ -50,6 +50,24 @@ BEGIN
   END LOOP;
 END $$;
 
+-- As result_store::find_without_record. A row without an id has the cursor of the next page.
+CREATE OR REPLACE FUNCTION v1_without_record(after text, most_rows bigint)
+RETURNS TABLE (id bytea, n bigint) LANGUAGE plpgsql AS $$
+DECLARE
+  before_n bigint := coalesce(nullif(after, ''), '9223372036854775807');
+  prefix bytea := convert_to('record' || chr(9), 'UTF8');
+BEGIN
+  RETURN QUERY
+  WITH page AS (SELECT * FROM result r WHERE r.n < before_n ORDER BY r.n DESC LIMIT most_rows)
+  SELECT p.id, p.n FROM page p
+  WHERE CASE WHEN p.reply = 'leveret.records' THEN false
+             WHEN EXISTS (SELECT FROM result x WHERE x.id = prefix || p.id AND x.first_line <= p.last_line
+                                                 AND x.last_line >= p.first_line OFFSET 0) THEN false
+             ELSE position('"result'::bytea IN p.data) > 0 END
+  UNION ALL
+  SELECT NULL, min(p.n) FROM page p HAVING count(*) = most_rows;
+END $$;
+
 -- As result_store::erase. The first three arrays are the members of its chunks.
 CREATE OR REPLACE FUNCTION v1_erase(ids bytea[], before bytea[], instead bytea[], gates bytea[], progress bytea[])
 RETURNS void LANGUAGE plpgsql AS $$

@@ -10,7 +10,7 @@ DECLARE
                         v1_dead_by_id, v1_fetch, v1_records, v1_facts, v1_reports, v1_gates, v1_entries, v1_parked,
                         v1_job_stats, v1_find_message, v1_damage, v1_dead_that_fit, v1_gates_with_oldest,
                         v1_limit_gates, v1_longest_waits, v1_orders_keys, v1_place_at_gate, v1_blocked_by, missing_indexes,
-                        as_text, as_json, as_number, as_time, lines_of, shown_id, main_queue, never_due}';
+                        as_text, as_json, as_number, as_time, lines_of, shown_id, main_queue, never_due, v1_without_record}';
   each regprocedure;
   own CONSTANT regprocedure[] := own_functions();  -- a query would call it for each function of each schema
   who oid := to_regrole(quote_ident(role));
@@ -56,7 +56,7 @@ BEGIN
     SELECT new.oid::regprocedure AS added, acl.grantee::regrole AS role
     FROM (VALUES ('v1_job_stats', 'v1_stats'), ('v1_find_message', 'v1_find'), ('v1_end_waiting', 'v1_cancel'),
                  ('v1_erase', 'v1_purge'), ('v1_damage', 'v1_hello'), ('v1_news', 'v1_look'),
-                 ('v1_returns_in_place', 'v1_look'), ('missing_indexes', 'v1_hello'),
+                 ('v1_returns_in_place', 'v1_look'), ('missing_indexes', 'v1_hello'), ('v1_without_record', 'v1_records'),
                  ('v1_pass_on', 'v1_look'), ('v1_keep_report', 'v1_look'), ('v1_stay_alive', 'v1_look'),
                  ('v1_dead_that_fit', 'v1_dead'), ('v1_hand_over', 'v1_look'), ('v1_gates_with_oldest', 'v1_gates'),
                  ('v1_limit_gates', 'v1_gates'), ('v1_longest_waits', 'v1_gates'), ('v1_blocked_by', 'v1_gates'),

@@ -186,6 +186,7 @@ class store {
   [[nodiscard]] std::vector<result_chunk> results_of(const std::string& message_id);
   /// As in `transport`, like the next one.
   [[nodiscard]] record_page read_records(const std::string& part, const std::string& cursor);
+  [[nodiscard]] record_page find_without_record(const std::string& cursor);
   void erase(const erasure& what);
   /// Dead jobs behind `after`. If it is negative: in front of that number, newest first.
   [[nodiscard]] browse_page dead_page(queue_key queue, const std::string& name, std::int64_t after, std::size_t limit);

@@ -46,6 +46,25 @@ record_page store::read_records(const std::string& part, const std::string& curs
   return page;
 }
 
+record_page store::find_without_record(const std::string& cursor) {
+  std::int64_t before = INT64_MAX;
+  std::from_chars(cursor.data(), cursor.data() + cursor.size(), before);
+  statement newest(db_, R"(
+      SELECT n, id, CASE WHEN reply = 'leveret.records' THEN 0
+        WHEN EXISTS (SELECT 1 FROM result x
+                     WHERE x.id = ?2 || r.id AND x.first_line <= r.last_line AND x.last_line >= r.first_line) THEN 0
+        ELSE instr(data, CAST('"result' AS BLOB)) END
+      FROM result r WHERE n < ?1 ORDER BY n DESC)");
+  const std::string prefix = record_id({});
+  rows r = newest.query(before, prefix);
+  record_page page;
+  for (std::size_t read = 1; !page.next && r.next(); ++read) {
+    if (r.integer(2) != 0) page.entries.push_back({std::string(r.text(1)), {}, {}});
+    if (read == kRecordPageRows) page.next = std::to_string(r.integer(0));
+  }
+  return page;
+}
+
 void store::erase(const erasure& what) {
   load_state();
   statement of_id(db_, "SELECT n, reply, data FROM result WHERE id = ?1");
