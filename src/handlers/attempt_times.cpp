@@ -110,18 +110,15 @@ void attempt_times::add_lap(loop::clock::time_point now, std::string_view job) {
   table_->since.store(std::chrono::nanoseconds(now.time_since_epoch()).count(), std::memory_order_relaxed);
   lap_ = 1;
   if (took <= kSlow) {
-    quick_jobs_ += attempts;
-    quick_time_ += took;
     task.quick = std::min(task.quick + attempts, kTrusted);
+    add_quick(attempts, took, now);  // now, because the next job may crash the process
     if (trusted && now < next_sample_) {
       lap_ = static_cast<std::uint32_t>(
           std::clamp<std::int64_t>(kLap * attempts / std::max(took, std::chrono::nanoseconds(1)), 1, kMaxLap));
       return;
     }
-    if (!trusted) add_quick(now);
   } else {
-    quick_jobs_ += attempts - 1;
-    if (quick_jobs_ != 0) add_quick(begin);
+    if (attempts > 1) add_quick(attempts - 1, {}, begin);
     if (task.row != nullptr) task.row->add(1, took);
     add_waits(1, begin);
     task.quick = std::min(task.quick, kTrusted - kDoubted);
@@ -129,13 +126,9 @@ void attempt_times::add_lap(loop::clock::time_point now, std::string_view job) {
   if (attempts == 1 && !job.empty() && now >= next_sample_) add_sample(job, begin, took);
 }
 
-void attempt_times::add_quick(loop::clock::time_point end) {
-  const std::uint32_t jobs = std::exchange(quick_jobs_, 0U);
-  const std::chrono::nanoseconds took = std::exchange(quick_time_, {});
-  if (table_ == nullptr || task_ == kNone) return;
+void attempt_times::add_quick(std::uint32_t jobs, std::chrono::nanoseconds took, loop::clock::time_point end) {
   if (times_row* const row = tasks_[task_].row) row->add(jobs, took);
   add_waits(jobs, end - took);
-  table_->since.store(std::chrono::nanoseconds(end.time_since_epoch()).count(), std::memory_order_relaxed);
 }
 
 loop::clock::time_point attempt_times::deferred() {

@@ -118,7 +118,6 @@ class attempt_times {
   /// No attempt follows for now.
   void end() {
     if (attempts_ != 0) add_lap(loop_.now(), {});
-    if (quick_jobs_ != 0) add_quick(last_);
   }
   /// The thread is about to wait.
   void rest() {
@@ -151,7 +150,7 @@ class attempt_times {
   void begin_message(std::string_view queue, std::string_view message_id, unix_ms due);
   void change_task(const registered_task& task);
   void add_lap(loop::clock::time_point now, std::string_view job);
-  void add_quick(loop::clock::time_point end);
+  void add_quick(std::uint32_t jobs, std::chrono::nanoseconds took, loop::clock::time_point end);
   /// Jobs that started at `begin`, on the steady clock.
   void add_waits(std::uint64_t jobs, loop::clock::time_point begin);
   void add_sample(std::string_view job, loop::clock::time_point begin, std::chrono::nanoseconds took);
@@ -164,9 +163,6 @@ class attempt_times {
   std::uint32_t task_ = kNone;
   std::uint32_t attempts_ = 0;  // since the last reading
   std::uint32_t lap_ = kNone;   // the value that it may get
-  // Groups that were not added to the table yet. They have the same task and message.
-  std::uint32_t quick_jobs_ = 0;
-  std::chrono::nanoseconds quick_time_{0};
   loop::clock::time_point last_{};
   std::string queue_;
   task_key queue_key_ = kNoTask;

@@ -89,6 +89,13 @@ TEST_F(watch, counts_every_quick_job_and_gives_a_slow_one_among_them_its_time) {
   EXPECT_EQ(count(resize_, 3) + count(resize_, 4), 1u);
 }
 
+TEST_F(watch, a_crash_loses_only_the_quick_jobs_since_the_clock_was_read) {
+  times_.begin("mail", "any", kNow);
+  times_.of_task(task_);
+  for (int i = 0; i < 5'000; ++i) run(100ns, "job");
+  EXPECT_GE(all(resize_), 5'000u - 31);
+}
+
 TEST_F(watch, keeps_some_jobs_that_succeeded) {
   times_.begin("mail", "any", kNow);
   times_.of_task(task_);
