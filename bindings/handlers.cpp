@@ -312,8 +312,12 @@ class pending_job {
   /// Whether the coroutine must not start yet.
   [[nodiscard]] bool must_wait() const { return attempt_ && flag_->control != nullptr && flag_->control->is_behind(); }
   /// Returns true if the job has ended, because it was cancelled or cut off before its coroutine started.
+  /// Otherwise the coroutine counts as begun.
   bool end_if_cancelled() {
-    if (!job_probe(flag_).cancelled() && !core::is_cut_off()) return false;
+    if (!job_probe(flag_).cancelled() && !core::is_cut_off()) {
+      if (attempt_) attempt_->begin();
+      return false;
+    }
     finish(LEVERET_FAILED, {}, {}, 0);  // a failure of a cancelled job ends it as cancelled
     return true;
   }

@@ -65,6 +65,7 @@ class deferred_attempt final : public pending_attempt {
     const bool complete = result.empty() || checked.raw(result);
     attempt_.end(*sink_, outcome, result, complete, failure, delay_ms, next_);
   }
+  void begin() override { sink_->begun(); }
   void next(next_attempt how) override { next_ = std::move(how); }
 
  private:

@@ -118,6 +118,8 @@ class outcome_sink {
   virtual void of_task(const registered_task&) {}
   /// The next handler must end within this time. A pool that can kill it notes the limit.
   virtual void limit(std::chrono::milliseconds) {}
+  /// Of the sink that `park` has returned: see `pending_attempt::begin`.
+  virtual void begun() {}
   /// The line continues without its thread. Returns the sink for its outcome, which any thread may use.
   virtual std::unique_ptr<outcome_sink> park() = 0;
 };

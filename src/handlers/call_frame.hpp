@@ -53,6 +53,8 @@ class pending_attempt {
   pending_attempt& operator=(const pending_attempt&) = delete;
   virtual ~pending_attempt() = default;
 
+  /// Its handler begins now, which is when the job counts for a rate. Without this call, its end counts.
+  virtual void begin() = 0;
   /// Ends the attempt, once, from any thread. `result` is one JSON value or empty. `failure` and `delay_ms` are the
   /// same as for `fail` of the C ABI.
   virtual void finish(leveret_outcome outcome, std::string_view result, std::string_view failure,

@@ -79,6 +79,7 @@ class pool_child::parked_sink final : public outcome_sink {
               std::uint32_t attempts) override {
     end([&] { child_.parked_out_.failure(line_, who, failure, dead_reason, attempts); });
   }
+  void begun() override { slot_.has_begun.store(true, std::memory_order_relaxed); }
   std::unique_ptr<outcome_sink> park() override { return nullptr; }  // it is already parked
 
  private:
@@ -569,6 +570,7 @@ shared_parked* pool_child::park(packed_line line, std::int64_t limit) {
   shared_parked& slot = state_.parked(index_, parked_free_.back());
   parked_free_.pop_back();
   ++parked_running_;
+  slot.has_begun.store(false, std::memory_order_relaxed);
   slot.limit.store(limit, std::memory_order_relaxed);
   slot.running.store(line, std::memory_order_release);
   return &slot;

@@ -29,7 +29,7 @@ std::string stack_text(const std::string& stack) {
 
 }  // namespace
 
-std::vector<packed_line> process_pool::running_of(std::uint32_t child) const {
+std::vector<packed_line> process_pool::running_of(std::uint32_t child, bool only_begun) const {
   std::vector<packed_line> lines;
   const auto add = [&](packed_line line) {
     if (line == 0 || line_of(line) == kTaking) return;
@@ -40,7 +40,8 @@ std::vector<packed_line> process_pool::running_of(std::uint32_t child) const {
     add(state_.writer(state_.first_writer(child) + t).running.load(std::memory_order_acquire));
   }
   for (std::uint32_t p = 0; p < settings_.parked; ++p) {
-    add(state_.parked(child, p).running.load(std::memory_order_acquire));
+    const packed_line line = state_.parked(child, p).running.load(std::memory_order_acquire);
+    if (!only_begun || state_.parked(child, p).has_begun.load(std::memory_order_relaxed)) add(line);
   }
   return lines;
 }

@@ -112,6 +112,16 @@ std::vector<result_chunk> process_work::take_collected() {
   return result_collector::write(mine);
 }
 
+bool process_work::is_in_handler() const {
+  if (!started()) return false;
+  for (std::uint32_t child = 0; child < pool_.statuses_.size(); ++child) {
+    for (const packed_line line : pool_.running_of(child, true)) {
+      if (pool_.placed_.at(key_of(line)).owner.get() == this) return true;
+    }
+  }
+  return false;
+}
+
 std::vector<std::uint32_t> process_work::running_lines(std::size_t most) const {
   std::vector<std::uint32_t> lines;
   if (!started()) return lines;

@@ -207,6 +207,7 @@ struct shared_crash {
 struct alignas(16) shared_parked {
   std::atomic<packed_line> running;
   std::atomic<std::int64_t> limit;
+  std::atomic<bool> has_begun;  ///< see pending_attempt::begin
 };
 
 /// For a block whose only line reserves a thread (pool::reserve). The thread changes `wanted` to `held`, and waits

@@ -239,6 +239,14 @@ ended_lines thread_work::take_ended() {
   return ended;
 }
 
+bool thread_work::is_in_handler() const {
+  for (std::uint32_t t = 0; t < threads_; ++t) {
+    if (slots_[t].running.load(std::memory_order_acquire) < kTaking) return true;
+  }
+  const std::lock_guard<std::mutex> lock(parked_.mutex);
+  return parked_.has_begun && !parked_.lines.empty();
+}
+
 std::vector<std::uint32_t> thread_work::running_lines(std::size_t most) const {
   std::vector<std::uint32_t> lines;
   for (std::uint32_t t = 0; t < threads_ && lines.size() < most; ++t) {

@@ -52,6 +52,7 @@ class thread_work final : public work, public std::enable_shared_from_this<threa
 
   /// The thread's current line continues without it, so that it can take another one. Returns the line's index.
   std::uint32_t park(std::uint32_t thread);
+  void parked_begun() noexcept { parked_.has_begun = true; }
   /// A parked line has ended, as with the functions above. Any thread. It may end the work.
   bool parked_succeeded(std::uint32_t line, const std::string_view* result_id, std::uint32_t result_line,
                         std::string_view json, unix_ms started = 0);
@@ -76,6 +77,7 @@ class thread_work final : public work, public std::enable_shared_from_this<threa
   [[nodiscard]] ended_lines take_ended() override;
   [[nodiscard]] task_key ran_task() const noexcept override;
   [[nodiscard]] std::vector<std::uint32_t> running_lines(std::size_t most) const override;
+  [[nodiscard]] bool is_in_handler() const override;
   [[nodiscard]] std::uint64_t succeeded_lines() const noexcept override;
 
  private:
@@ -107,6 +109,7 @@ class thread_work final : public work, public std::enable_shared_from_this<threa
   struct parking {
     mutable std::mutex mutex;
     std::set<std::uint32_t> lines;
+    std::atomic<bool> has_begun{false};  // the handler of any of them
     std::uint64_t succeeded = 0;
     result_collector results{{}, {}};
     std::vector<failed_line> failures;

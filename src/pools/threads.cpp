@@ -21,6 +21,7 @@ class parked_line final : public outcome_sink {
               std::uint32_t attempts) override {
     work_->parked_failed(line_, std::move(failure), who.result_id, who.result_line, dead_reason, attempts);
   }
+  void begun() override { work_->parked_begun(); }
   std::unique_ptr<outcome_sink> park() override { return nullptr; }  // it is already parked
 
  private:

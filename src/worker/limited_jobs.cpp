@@ -90,8 +90,9 @@ void limited_jobs::report_starts() {
     const auto running = held_.find(token);
     const auto held = permits_.find(token);
     if (running == held_.end() || held == permits_.end() || running->second.is_lost()) continue;
-    if (!taken) {
-      waiting.emplace_back(token, !running->second.running->running_lines(1).empty());
+    const bool has_begun = running->second.running->is_in_handler();
+    if (!taken || !has_begun) {
+      waiting.emplace_back(token, has_begun);
     } else {
       std::copy_if(held->second.all.begin(), held->second.all.end(), std::back_inserter(started.permit_changes), rests);
     }
