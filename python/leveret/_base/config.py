@@ -271,12 +271,20 @@ class WorkerProcess:
     """Where it has started. It applies to URLs while the apps are loaded too."""
     kept: Surroundings | None = None
     """Set before the first job."""
+    replaced_urls: tuple[str, ...] = ()
+    """Those of its apps, if `--url` has replaced them."""
 
 
 def kept() -> Surroundings | None:
     """Return those of the worker, in one of its processes or in the pool of one of its handlers."""
     passed = received()
-    return WorkerProcess.kept or (Surroundings(*passed) if passed else None)
+    return WorkerProcess.kept or (Surroundings(*passed[0]) if passed else None)
+
+
+def replaced_for_pool() -> tuple[str, ...]:
+    """Return the worker's `replaced_urls` in the pool of one of its handlers, which imports the apps again."""
+    passed = received()
+    return tuple(passed[1]) if passed else ()
 
 
 def present() -> Surroundings:

@@ -196,10 +196,14 @@ class Connection:
     def send_to(self, url: str) -> None:
         """Send to another broker from now on. Workers call this with their own."""
         self.close(0)
+        if self._url and WorkerProcess.directory:
+            WorkerProcess.replaced_urls += (str(self._url),)
         self._url, self._results, self._closed = url, None, False
 
     def broker_url(self) -> str:
         """Return the broker's URL with its password."""
+        if self._url in config.replaced_for_pool():
+            return config.url(None, self._surroundings())
         url = config.url(self._url, self._surroundings())
         if self._results is None or "results=" in url.partition("?")[2]:
             return url
@@ -361,13 +365,14 @@ def release_surroundings(worker: object) -> None:
             remove_path_entry()
 
 
-def _for_pool() -> tuple[str, dict[str, str]] | None:
-    """Return the surroundings of an app that this thread would create, if they are kept."""
+def _for_pool() -> tuple[tuple[str, dict[str, str]], tuple[str, ...]] | None:
+    """Return the surroundings of an app that this thread would create, if they are kept, and the replaced URLs."""
     starts = (each.surroundings for each in _starts.copy().values() if each.thread != threading.get_ident())
     kept = next(starts, None) or config.kept()
     if kept is None:
         return None
-    return kept.directory, {name: value for name, value in kept.variables.items() if name.startswith(_OF_CONNECTIONS)}
+    variables = {name: value for name, value in kept.variables.items() if name.startswith(_OF_CONNECTIONS)}
+    return (kept.directory, variables), WorkerProcess.replaced_urls + config.replaced_for_pool()
 
 
 running_workers: dict[object, RunningWorker] = {}

@@ -134,6 +134,12 @@ def test_the_pool_of_a_pool_uses_the_workers_file(method):
     check(f"{preload}; {AWAY}; in_executor({method!r}, in_pool, 'spawn')", INSIDE, ["pool"], SITE_URL=RELATIVE)
 
 
+def test_a_pool_sends_to_the_url_that_has_replaced_that_of_the_app():
+    run([sys.executable, "-c", "import tasks; tasks.disturb.send('in_pool(\"spawn\")')"], SITE_URL=RELATIVE)
+    run([*WORKER, "--url", RELATIVE], SITE_URL="sqlite:///other.db")
+    assert "pool" in Path("notes").read_text().split()
+
+
 def test_a_fork_server_keeps_no_directory_for_the_programs_own_pools():
     program = f"""
 import multiprocessing, pickle, threading
