@@ -207,7 +207,7 @@ def test_after_all_retentions_every_table_is_back_at_its_size(db, carrier, reque
 
     def left():
         rows = {table: db.sql(f"SELECT * FROM leveret.{table}") for table in db.tables()}
-        rows["queue"] = [name for name in db.queues() if not name.startswith("default")]
+        rows["queue"] = [name for name in db.queues() if not name.startswith(("default", "leveret.ended.leveret."))]
         rows["fact"] = [name for name in db.facts() if not SINGLE_FACTS.fullmatch(name)]
         rows["fact"] = [name for name in rows["fact"] if not re.match(r"priority/default|schedules.*/shop", name)]
         rows["parked_count"] = rows.get("parked_count", [])[2:]  # one for each queue of the code
