@@ -93,7 +93,7 @@ def test_all_works_through_a_pooler_and_leaves_nothing_in_its_connections(postgr
     assert query(url, "SELECT pg_listening_channels()") == []
     changed = query(url, "SELECT name FROM pg_settings WHERE source = 'session' AND setting <> reset_val")
     assert set(changed) <= {("application_name",), ("client_encoding",)}  # PgBouncer sets these for each client
-    until(lambda: postgres.sql(locks) == "0", "no connection has a lock")
+    until(lambda: postgres.sql(f"{locks} AND mode = 'ExclusiveLock'") == "0", "no connection has an owner's lock")
 
 
 @pytest.mark.long("starts two servers and two poolers")

@@ -5,6 +5,7 @@
 
 #include "message/ids.hpp"
 #include "message/large.hpp"
+#include "transports/postgresql/client/lost_clients.hpp"
 #include "transports/postgresql/client/schema.hpp"
 
 namespace leveret::core::postgresql {
@@ -43,6 +44,7 @@ session::session(const address& to, std::int64_t id, patience wait, bool is_hurr
     if (about.first().text(0) == std::to_string(connection_.backend_pid()))
       process_ = "(" + about.first().text(2) + ")";
     // A setting of the session would reach other clients of a pooler.
+    if (is_direct()) mark_as_client(connection_, to.schema);
     if (!to.role.empty() && is_direct()) connection_.script("SET ROLE " + to.role);
     if (!to.role.empty() && !is_direct()) sets_role_ = "SET LOCAL ROLE " + to.role + "; ";
     sets_isolation_ = about.first().text(1) != "read committed";
@@ -196,12 +198,10 @@ void session::listen() {
 // A process does not notice that its client has gone if it waits for a replica, or if only our side of the connection
 // was reset. It would keep its locks and its place among the server's connections.
 void session::end_process(const std::string& earlier) {
-  try {
-    connection_.query_text(
-        std::string("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE '(' || ") + kProcess + " || ')' = $1",
-        {earlier});
-  } catch (const sql_error&) {  // NOLINT(bugprone-empty-catch): hosted servers may forbid it
-  }
+  run_if_allowed(
+      connection_,
+      std::string("SET LOCAL ROLE NONE; SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE '(' || ") +
+          kProcess + " || ')' = '" + earlier + "'");
 }
 
 unix_ms session::now() const { return steady_ms() + clock_offset_; }

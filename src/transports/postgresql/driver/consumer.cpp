@@ -10,6 +10,7 @@
 #include <utility>
 
 #include "message/queue_names.hpp"
+#include "transports/postgresql/client/lost_clients.hpp"
 #include "transports/postgresql/client/message_rows.hpp"
 
 namespace leveret::core::postgresql {
@@ -38,6 +39,11 @@ constexpr milliseconds kLongestBeat{5000};
 constexpr milliseconds kAway{1500};
 /// Places rely on transaction ids. Starting again from time to time repairs whatever made them wrong unnoticed.
 constexpr milliseconds kForgetPlacesEvery{60'000};
+/// A program gives up its own connection after so long a silence. Its locks are free before its jobs start elsewhere.
+constexpr milliseconds kClientIsLost{15'000};
+constexpr milliseconds kEndLostClientsEvery{10'000};
+/// For workers that do not keep the time. They may have another role than those that do.
+constexpr milliseconds kEndLostClientsRarely{60'000};
 constexpr milliseconds kNoteConsumersEvery{50};
 constexpr milliseconds kRetryConsumer{200};
 constexpr std::int64_t kCancelledPage = 5000;
@@ -142,6 +148,10 @@ void consumer::work(session& db) {
   try {
     db.listen();
     is_direct_ = db.is_direct();
+    if (driver_.now() >= ended_lost_clients_ + (keeps_time_ ? kEndLostClientsEvery : kEndLostClientsRarely)) {
+      ended_lost_clients_ = driver_.now();
+      end_lost_clients(db.raw(), driver_.at().schema, kClientIsLost);
+    }
     check_new_subscriptions(db);
     // A worker joins even if all its queues are paused, because only owners remove the dead ones.
     while ((is_owner_ || !subs_.empty() || on_cancelled_) && joined_in_ != db.id()) join(db);

@@ -170,6 +170,7 @@ class consumer final : public activity {
   time_point take_from_;
   time_point beat_at_;
   time_point judge_from_;
+  time_point ended_lost_clients_ = driver_.now();
   time_point forget_places_at_;
   time_point note_consumers_at_;
   time_point retry_at_;
