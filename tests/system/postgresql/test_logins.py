@@ -103,15 +103,38 @@ def refusing(state):
     ("state", "remedy"), [("28P01", "check the user"), ("3D000", "create the database"), ("53300", "raise max_conn")]
 )
 def test_a_refusal_in_another_language_has_its_remedy(state, remedy):
-    with refusing(lambda _: state) as (url, _), pytest.raises(leveret.BrokerUnavailable, match=f"nicht; {remedy}"):
+    with refusing(lambda _: state) as (url, logins), pytest.raises(leveret.BrokerUnavailable, match=f"nicht; {remedy}"):
         Database(url).version()
+    assert len(logins) == 1
+
+
+def test_a_warning_of_the_server_at_the_login_is_not_printed(postgres, capfd):
+    role = new_schema()
+    url = postgres.add_role(role, "secret", "IN ROLE app")
+    postgres.sql(f"ALTER ROLE {role} SET default_text_search_config = {role}")
+    send(f"{url}?schema={role}")
+    assert f'WARNING:  invalid value for parameter "default_text_search_config": "{role}"' in postgres.log()
+    assert capfd.readouterr().err == ""
+
+
+def test_a_silent_address_that_only_libpq_knows_is_passed(postgres, silent, tmp_path, monkeypatch):
+    (tmp_path / "services").write_text(
+        f"[shop]\nhost=127.0.0.1,127.0.0.1\nport={silent.getsockname()[1]},{postgres.port}\n"
+    )
+    monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+    send(f"postgresql://app@/app?schema={new_schema()}&service=shop&connect_timeout=5")
+
+
+def test_a_login_at_a_silent_server_times_out(silent):
+    with pytest.raises(leveret.BrokerUnavailable, match="timeout expired; check that PostgreSQL runs"):
+        send(hosts(silent.getsockname()[1]) + "&connect_timeout=2")
 
 
 def test_a_program_waits_for_a_server_that_starts_in_another_language():
     with refusing(lambda count: "57P03" if count <= 4 else "3D000") as (url, logins):
         with pytest.raises(leveret.BrokerUnavailable, match="create the database"):
             send(url)
-        assert len(logins) == 6
+        assert len(logins) == 5
 
 
 def test_a_worker_logs_that_it_is_connected_again(postgres, caplog):

@@ -76,7 +76,6 @@ connection::connection(const address& to, patience wait) : patience_(std::move(w
   if (!conn) throw login_failed(why_not, cause);
   if (pq().set_nonblocking(conn.get(), 1) != 0) throw connection_lost(last_error(conn.get()));
   is_read_only_ = is_read_only;
-  pq().set_notice_processor(conn.get(), [](void*, const char*) {}, nullptr);
   conn_ = conn.release();
   socket_ = pq().socket(conn_);
   open_sockets::all().note(socket_, true);

@@ -1,5 +1,6 @@
 #include "transports/postgresql/client/hosts.hpp"
 
+#include <netdb.h>
 #include <poll.h>
 #include <sys/socket.h>
 
@@ -27,6 +28,7 @@ namespace {
 
 /// If a host has not answered by then, the next one is tried at the same time.
 constexpr std::chrono::milliseconds kNextHost{500};
+constexpr std::chrono::milliseconds kSilentAddress{1000};
 constexpr std::chrono::milliseconds kSameHostAgain{1000};
 constexpr const char* kAccess =
     "SELECT CASE WHEN current_setting('transaction_read_only') = 'off' THEN 'writes' "
@@ -112,7 +114,7 @@ std::optional<login_cause> cause_by_state(const std::string& error, bool used_pa
   const auto has = [&error](std::initializer_list<const char*> parts) {
     return std::any_of(parts.begin(), parts.end(), [&](const char* p) { return error.find(p) != std::string::npos; });
   };
-  if (has({"28P01: "}) || (used_password && has({"28000: "}))) return login_cause::password;
+  if (has({"28P01: "}) || (used_password && has({"28000: ", "authentication failed"}))) return login_cause::password;
   if (has({"57P0", "25006: ", "53300: "})) return login_cause::transient;
   if (!has({"08P01: ", "XX000: "})) return std::nullopt;
   // A pooler has one code for all causes. Its words are never translated.
@@ -127,22 +129,51 @@ bool has_server_error(const pg_conn* conn) {
   return std::string_view(pq().error_message(conn)).find(":  ") != std::string_view::npos;
 }
 
-/// Goes on with a login that `reset_start` has begun. If it fails, returns the cause by its code or by how far it got.
-login_cause trace_login(pg_conn* conn, int timeout_ms) {
-  bool is_about_tls = false;
-  for (int next = kPollingWriting; next == kPollingReading || next == kPollingWriting; next = pq().reset_poll(conn)) {
-    pollfd watched{pq().socket(conn), static_cast<short>(next == kPollingReading ? POLLIN : POLLOUT), 0};
-    if (::poll(&watched, 1, timeout_ms) <= 0) return login_cause::unreachable;
-    char byte = 0;  // a server that only hangs up has said nothing about TLS
-    is_about_tls = pq().status(conn) == kConnectionSslStartup && ::recv(watched.fd, &byte, 1, MSG_PEEK) > 0;
-  }
-  return cause_by_state(last_error(conn), pq().used_password(conn) != 0)
-      .value_or(is_about_tls || has_server_error(conn) ? login_cause::permanent : login_cause::transient);
+/// Whether libpq may have another address to try.
+bool has_several_addresses(const address& to) {
+  const std::string given = setting_of(to, "hostaddr", "PGHOSTADDR");
+  const std::string host = given.empty() ? setting_of(to, "host", "PGHOST") : given;
+  if (has_service(to) || host.find(',') != std::string::npos) return true;
+  addrinfo wanted{};
+  wanted.ai_socktype = SOCK_STREAM;
+  addrinfo* found = nullptr;
+  if (host.empty() || host.front() == '/' || ::getaddrinfo(host.c_str(), nullptr, &wanted, &found) != 0) return false;
+  const bool has_several = found->ai_next != nullptr;
+  ::freeaddrinfo(found);
+  return has_several;
 }
 
-/// `is_over`: whether another host has won; null if there is none.
-login log_in(const address& to, std::chrono::milliseconds timeout, const char* session_attributes,
-             const std::atomic<bool>* is_over) {
+enum class login_stage { silence, tls, other };
+
+/// Goes on with a login until it has worked or failed, and returns where it was then.
+login_stage follow_login(pg_conn* conn, const address& to, std::chrono::milliseconds timeout) {
+  login_stage stage = login_stage::other;
+  bool has_answered = false;
+  for (int next = kPollingWriting; next == kPollingReading || next == kPollingWriting; next = pq().connect_poll(conn)) {
+    pollfd watched{pq().socket(conn), static_cast<short>(next == kPollingReading ? POLLIN : POLLOUT), 0};
+    const auto is_silent_for = [&watched](std::chrono::milliseconds time) {
+      return ::poll(&watched, 1, static_cast<int>(time.count())) <= 0;
+    };
+    const std::chrono::milliseconds first = has_answered ? timeout : kSilentAddress;
+    if (is_silent_for(first) && has_several_addresses(to)) {
+      // Only a blocking login goes on to the next address after a timeout, which it rounds down.
+      const auto timed_out = std::chrono::steady_clock::now() + timeout - std::chrono::seconds(1);
+      pq().reset(conn);
+      return has_server_error(conn) || std::chrono::steady_clock::now() < timed_out ? login_stage::other
+                                                                                    : login_stage::silence;
+    }
+    if (is_silent_for(timeout - first)) return login_stage::silence;
+    char byte = 0;  // a server that only hangs up has said nothing about TLS
+    has_answered = has_answered || next == kPollingReading;
+    const bool is_about_tls = pq().status(conn) == kConnectionSslStartup && ::recv(watched.fd, &byte, 1, MSG_PEEK) > 0;
+    stage = is_about_tls ? login_stage::tls : login_stage::other;
+  }
+  return stage;
+}
+
+/// Step by step, because a login in one call shows neither codes nor stages, and prints the server's warnings.
+login log_in(const address& to, std::chrono::milliseconds timeout, const char* session_attributes) {
+  if (setting_of(to, "connect_timeout", "") == "0") timeout = std::chrono::milliseconds(INT32_MAX);
   const auto seconds = std::clamp<std::int64_t>(
       std::chrono::ceil<std::chrono::seconds>(connect_timeout_of(to, timeout)).count(), 2, INT32_MAX / 1000);
   std::vector<std::pair<std::string, std::string>> settings{{"connect_timeout", std::to_string(seconds)},
@@ -164,28 +195,27 @@ login log_in(const address& to, std::chrono::milliseconds timeout, const char* s
     keywords[i] = settings[i].first.c_str();
     values[i] = settings[i].second.c_str();
   }
-  const auto timed_out = std::chrono::steady_clock::now() + std::chrono::seconds(seconds - 1);  // libpq rounds down
   login made{{pq().connect(keywords.data(), values.data(), 0), pq().finish}, {}, false};
   pg_conn* const conn = made.conn.get();
-  if (pq().status(conn) == kConnectionOk) return made;
-  std::string why = last_error(conn);
-  const auto failed = [&why](login_cause cause) { return login{{nullptr, nullptr}, why, false, cause}; };
-  if (is_over != nullptr && *is_over) return failed(login_cause::transient);
-  if (!has_server_error(conn) && std::chrono::steady_clock::now() >= timed_out) return failed(login_cause::unreachable);
-  // Only a blocking login tries each address of a name in time, but it shows neither codes nor stages. So a second one
-  // finds the cause. The usual words for a wrong password spare the server that second failure.
-  const bool is_refused = pq().used_password(conn) != 0 && why.find("authentication failed") != std::string::npos;
-  if (is_refused || pq().needs_password(conn) != 0) return failed(login_cause::password);
-  const int usual = pq().set_error_verbosity(conn, kVerboseErrors);
-  if (pq().reset_start(conn) == 0) {
-    if (pq().ping(keywords.data(), values.data(), 0) == kPingNoAttempt) return failed(login_cause::permanent);
+  const auto failed = [conn](login_cause cause) {
+    return login{
+        {nullptr, nullptr}, pq().status(conn) == kConnectionBad ? last_error(conn) : "timeout expired", false, cause};
+  };
+  if (pq().status(conn) == kConnectionBad) {
+    if (conn == nullptr || pq().ping(keywords.data(), values.data(), 0) == kPingNoAttempt)
+      return failed(login_cause::permanent);
     return failed(*pq().host(conn) == '/' ? login_cause::transient : login_cause::unreachable);  // a socket's file
   }
-  const login_cause cause = trace_login(conn, static_cast<int>(seconds * 1000));
+  pq().set_notice_processor(conn, [](void*, const char*) {}, nullptr);
+  const int usual = pq().set_error_verbosity(conn, kVerboseErrors);
+  const login_stage stage = follow_login(conn, to, std::chrono::seconds(seconds));
   pq().set_error_verbosity(conn, usual);
   if (pq().status(conn) == kConnectionOk) return made;
-  if (cause != login_cause::unreachable) why = last_error(conn);
-  return failed(cause);
+  if (stage == login_stage::silence) return failed(login_cause::unreachable);
+  if (pq().needs_password(conn) != 0) return failed(login_cause::password);
+  const bool is_permanent = stage == login_stage::tls || has_server_error(conn);
+  return failed(cause_by_state(last_error(conn), pq().used_password(conn) != 0)
+                    .value_or(is_permanent ? login_cause::permanent : login_cause::transient));
 }
 
 /// Asks kAccess, and gives up the login unless the server is a primary.
@@ -214,12 +244,12 @@ login checked(login made, std::chrono::milliseconds timeout) {
 
 /// libpq believes what a host says of itself at the login, and a pooler goes on saying what its server once was. So
 /// where that answer decides, the host is asked by a query.
-login try_host(const address& host, std::chrono::milliseconds timeout, const std::atomic<bool>* is_over) {
+login try_host(const address& host, std::chrono::milliseconds timeout, bool is_only_host) {
   ::uselocale(::newlocale(LC_ALL_MASK, "C", nullptr));  // libpq's own errors in English; this locale needs no memory
-  login made = log_in(host, timeout, "read-write", is_over);
+  login made = log_in(host, timeout, "read-write");
   if (!setting_of(host, "target_session_attrs", "").empty()) return made;
-  if (made.conn ? is_over == nullptr : made.why_not.find("read-only") == std::string::npos) return made;
-  if (!made.conn) made = log_in(host, timeout, "any", is_over);
+  if (made.conn ? is_only_host : made.why_not.find("read-only") == std::string::npos) return made;
+  if (!made.conn) made = log_in(host, timeout, "any");
   return made.conn ? checked(std::move(made), timeout) : std::move(made);
 }
 
@@ -230,13 +260,13 @@ struct host_race {
   std::vector<std::string> failures;  // for each host; empty until it has failed
   std::size_t failed = 0;
   login_cause cause = login_cause::permanent;
-  std::atomic<bool> is_over{false};
+  bool is_over = false;
   login won;
   std::size_t winner = 0;
 
   void run(std::size_t index, const address& host, std::chrono::milliseconds timeout) {
     while (true) {
-      login made = try_host(host, timeout, &is_over);
+      login made = try_host(host, timeout, false);
       std::unique_lock lock(mutex);
       if (is_over) return;
       changed.notify_all();
@@ -250,8 +280,7 @@ struct host_race {
       cause = std::max(cause, made.cause);
       is_over = failed == failures.size();
       // It may become the primary while another host is silent.
-      if (!is_transient(made.cause) || changed.wait_for(lock, kSameHostAgain, [this] { return is_over.load(); }))
-        return;
+      if (!is_transient(made.cause) || changed.wait_for(lock, kSameHostAgain, [this] { return is_over; })) return;
     }
   }
 };
@@ -265,7 +294,7 @@ std::size_t hash_of(const address& host) {
 
 login connect_to_primary(const address& to, std::chrono::milliseconds timeout) {
   std::vector<address> hosts = each_host(to);
-  if (hosts.size() == 1) return try_host(to, timeout, nullptr);
+  if (hosts.size() == 1) return try_host(to, timeout, true);
   static std::atomic<std::size_t> last_winner{0};
   if (setting_of(to, "load_balance_hosts", "PGLOADBALANCEHOSTS") == "random") {
     std::shuffle(hosts.begin(), hosts.end(), std::random_device());
@@ -280,7 +309,7 @@ login connect_to_primary(const address& to, std::chrono::milliseconds timeout) {
     std::thread([race, i, host = hosts[i], timeout] { race->run(i, host, timeout); }).detach();
     race->changed.wait_for(lock, kNextHost, [&] { return race->is_over || !race->failures[i].empty(); });
   }
-  race->changed.wait(lock, [&] { return race->is_over.load(); });
+  race->changed.wait(lock, [&] { return race->is_over; });
   if (race->won.conn) {
     last_winner = hash_of(hosts[race->winner]);
     return std::move(race->won);

@@ -66,10 +66,10 @@ libpq load() {
                              "; set LEVERET_LIBPQ to the path of libpq.so.5");
   };
   libpq all{};
-  find(all.connect, "PQconnectdbParams");
+  find(all.connect, "PQconnectStartParams");
   find(all.finish, "PQfinish");
-  find(all.reset_start, "PQresetStart");
-  find(all.reset_poll, "PQresetPoll");
+  find(all.connect_poll, "PQconnectPoll");
+  find(all.reset, "PQreset");
   find(all.ping, "PQpingParams");
   find(all.used_password, "PQconnectionUsedPassword");
   find(all.needs_password, "PQconnectionNeedsPassword");

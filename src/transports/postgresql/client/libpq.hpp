@@ -18,6 +18,7 @@ inline constexpr int kPollingWriting = 2;
 inline constexpr int kPingNoAttempt = 3;
 inline constexpr int kConnectionSslStartup = 7;
 inline constexpr int kConnectionOk = 0;
+inline constexpr int kConnectionBad = 1;
 inline constexpr int kCommandOk = 1;
 inline constexpr int kTuplesOk = 2;
 inline constexpr int kPipelineSync = 10;
@@ -27,10 +28,11 @@ inline constexpr int kFieldState = 'C';
 inline constexpr int kFieldMessage = 'M';
 
 struct libpq {
+  /// Only begins the login.
   pg_conn* (*connect)(const char* const* keywords, const char* const* values, int expand_dbname);
   void (*finish)(pg_conn*);
-  int (*reset_start)(pg_conn*);
-  int (*reset_poll)(pg_conn*);
+  int (*connect_poll)(pg_conn*);
+  void (*reset)(pg_conn*);
   int (*ping)(const char* const* keywords, const char* const* values, int expand_dbname);
   int (*used_password)(const pg_conn*);
   int (*needs_password)(const pg_conn*);
