@@ -22,16 +22,19 @@ _SETUP_TIMEOUT = 3600.0
 _BUILD_TIMEOUT = 86_400.0
 """Seconds. The build of an index waits for a running dump."""
 
+MISSING = ("3F000", "42P01", "42703", "42704", "42883")
+"""The SQLSTATEs for a schema, table, column, other object and function that does not exist."""
+
 _REMEDIES = {
-    "permission denied for table": "run leveret setup as the owner of Leveret's tables, which leveret doctor names",
-    "permission denied": "run leveret setup as the schema's owner, or as a role that may create the schema; "
-    "leveret setup --sql prints the SQL for an administrator",
-    "must be owner": "run leveret setup as the schema's owner",
-    'role "': "correct its name, or create it: CREATE ROLE name LOGIN PASSWORD '…'",
-    "does not exist": "a table of Leveret is missing: restore it, or choose another schema with ?schema= in the URL",
-    "lock timeout": "an open transaction or a dump uses Leveret's tables or views: end it, or try again",
+    **dict.fromkeys(
+        MISSING, "a table of Leveret is missing: restore it, or choose another schema with ?schema= in the URL"
+    ),
+    **dict.fromkeys(("42704", "22023"), "correct its name, or create it: CREATE ROLE name LOGIN PASSWORD '…'"),
+    "42501": "run leveret setup as the owner of the schema and its tables, which leveret doctor names, or as a role "
+    "that may create the schema; leveret setup --sql prints the SQL for an administrator",
+    "55P03": "an open transaction or a dump uses Leveret's tables or views: end it, or try again",
 }
-"""By a part of the server's error."""
+"""By SQLSTATE, because the server's texts depend on its language."""
 
 
 class Database:
@@ -94,15 +97,20 @@ class Database:
         """Run a long statement such as CREATE INDEX CONCURRENTLY, and close the connection."""
         self._connection.run_outside_transaction(statement, _BUILD_TIMEOUT)
 
+    def refusal(self, error: Error) -> tuple[str, str]:
+        """Return the SQLSTATE and the text with which the server has refused a statement; both empty otherwise."""
+        state, _, text = str(error).partition(f"cannot run SQL on {self.shown}: ")[2].partition(": ")
+        return state, text
+
     def _run_script(self, script: str) -> None:
         script = f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 0; {script}"
         try:
             self._connection.run(script, [], _SETUP_TIMEOUT)
         except Error as error:
-            cause = str(error).removeprefix(f"cannot run SQL on {self.shown}: ")
-            if cause == str(error):
+            state, cause = self.refusal(error)
+            if not state:
                 raise
-            remedy = next((f"; {text}" for part, text in _REMEDIES.items() if part in cause), "")
+            remedy = f"; {_REMEDIES[state]}" if state in _REMEDIES else ""
             raise type(error)(f"cannot set up {self.shown}: {cause}{remedy}") from None
 
 

@@ -8,7 +8,7 @@ from concurrent.futures import Future, wait
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from leveret._admin.postgresql import Database
+from leveret._admin.postgresql import MISSING, Database
 from leveret._base.errors import Error
 
 if TYPE_CHECKING:
@@ -16,8 +16,9 @@ if TYPE_CHECKING:
 
 _PAUSE = 1.0
 """Seconds between two looks at a build."""
-_RACES = ("deadlock detected", "already exists", "does not exist")
-"""Parts of the errors that two setups at the same time can give each other."""
+_DEADLOCK = "40P01"
+_RACES = (_DEADLOCK, "42P07", *MISSING)
+"""The SQLSTATEs that two setups at the same time can give each other. The second one is for an existing index."""
 _MOST_RACES = 10
 
 _PROGRESS = """
@@ -70,12 +71,13 @@ def build_indexes(db: Database, report: Callable[[str], object]) -> None:
             built.result()
         except Error as error:
             races += 1
-            if races > _MOST_RACES or not any(part in str(error) for part in _RACES):
+            state = db.refusal(error)[0]
+            if races > _MOST_RACES or state not in _RACES:
                 raise type(error)(
                     f"cannot build the index {index.name}: {error}; jobs run without it, but more slowly: run leveret "
                     "setup again, as the schema's owner and without a pooler"
                 ) from None
-            if "deadlock" in str(error):
+            if state == _DEADLOCK:
                 time.sleep(_PAUSE)  # the other setup goes first
 
 

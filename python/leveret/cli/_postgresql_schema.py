@@ -5,7 +5,7 @@ import shlex
 from functools import cached_property
 from typing import Any
 
-from leveret._admin.postgresql import PARTS, Database, literal
+from leveret._admin.postgresql import MISSING, PARTS, Database, literal
 from leveret._admin.postgresql_indexes import missing_indexes
 from leveret._base.errors import Error
 
@@ -89,9 +89,10 @@ class Schema:
         try:
             found = [row["fault"] for row in db.rows(f'SELECT "{db.schema}".v1_damage() AS fault')]
         except Error as error:
-            if "does not exist" not in str(error) or "v1_damage" in str(error):
+            state, text = db.refusal(error)
+            if state not in MISSING or "v1_damage" in text:
                 raise
-            found = [f"it was renamed, or a part was dropped ({str(error).rpartition(': ')[2]})"]
+            found = [f"it was renamed, or a part was dropped ({text})"]
         if not found:
             return "ok", "no copy or move has damaged the schema"
         return "failed", (

@@ -265,7 +265,8 @@ text_rows admin_connection::run_as(const std::string& role, const std::string& s
     throw broker_unavailable(cannot_connect(to_, e.what()));
   } catch (const sql_error& e) {
     close();
-    throw_error(e.is_denied() ? errc::refused : errc::storage, "cannot run SQL on " + to_.shown + ": " + e.what());
+    throw_error(e.is_denied() ? errc::refused : errc::storage,
+                "cannot run SQL on " + to_.shown + ": " + e.state() + ": " + e.what());
   }
 }
 
