@@ -26,7 +26,8 @@ nb::list rabbitmq_servers(const std::string& url) {
   nb::list out;
   for (const core::rabbitmq::endpoint& s : core::rabbitmq::parse_url(urls_in(url).broker)) {
     out.append(struct_class("Server")(lossy_text(s.host), s.port, s.tls, lossy_text(s.user), lossy_text(s.password),
-                                      lossy_text(s.vhost), lossy_text(s.certfile), lossy_text(s.keyfile)));
+                                      lossy_text(s.vhost), lossy_text(s.certfile), lossy_text(s.keyfile),
+                                      lossy_text(s.cacertfile), s.verify));
   }
   return out;
 }

@@ -160,6 +160,8 @@ class Server(NamedTuple):
     vhost: str
     certfile: str
     keyfile: str
+    cacertfile: str
+    verify: bool
 
 
 class QueueCounts(TypedDict):

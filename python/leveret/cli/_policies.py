@@ -22,6 +22,10 @@ if TYPE_CHECKING:
 _TIMEOUT = 10.0
 _WITH_CONSUMER_TIMEOUT = (3, 12)
 """The first version whose policies take it."""
+WITH_TIMEOUTS_IN_QUEUES = (4, 3)
+"""The first version that fixes a consumer's timeout when it subscribes, and waits for consumers on a lost server."""
+_DISCONNECTED_TIMEOUT = 5000
+"""Milliseconds, instead of 60 s. Leveret's workers leave a lost server, so their old consumers never come back."""
 _PRIORITY = 10
 """Of Leveret's policies, unless others need a higher one. Policies for all queues mostly have 0 or 1."""
 _LEAST_DELIVERIES = 1000
@@ -91,6 +95,8 @@ def policies(queues: Sequence[str], version: tuple[int, int], longest_job: float
     held: dict[str, Any] = {}
     if longest_job is not None and version >= _WITH_CONSUMER_TIMEOUT:
         held["consumer-timeout"] = int(longest_job * 1000)
+    if version >= WITH_TIMEOUTS_IN_QUEUES:
+        held["consumer-disconnected-timeout"] = _DISCONNECTED_TIMEOUT
     own = ("leveret.lost", "leveret.lost.dead", "leveret.reply.0", "leveret.delay.32ms.v2.0", *_HARM_TO_STREAMS)
     wanted = [Policy("leveret", r"^leveret\.", spread, queues=own)]
     for queue in queues:
@@ -199,7 +205,8 @@ class Management:
     def __init__(self, url: str, address: str | None, timeout: float = _TIMEOUT) -> None:
         """Use the URL's user. The default `address` is the URL's first host, with port 15672, or 15671 for amqps."""
         self._timeout = timeout
-        server = servers_of(url)[0]
+        self._servers = servers_of(url)
+        server = self._servers[0]
         host = f"[{server.host}]" if ":" in server.host else server.host
         default = f"https://{host}:15671" if server.tls else f"http://{host}:15672"
         self.address = (address or default).rstrip("/")
@@ -211,6 +218,19 @@ class Management:
         self._authorization = "Basic " + base64.b64encode(pair).decode()
         self._vhost = quote(server.vhost, safe="")
 
+    def _tls(self) -> ssl.SSLContext:
+        """Trust the URL's authorities, and the system's too: the plugin may be behind a proxy with a public name."""
+        context, server = ssl.create_default_context(), self._servers[0]
+        if server.cacertfile:
+            context.load_verify_locations(server.cacertfile)
+            context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # as for the broker
+        if server.certfile:
+            context.load_cert_chain(server.certfile, server.keyfile or None, password="")
+        if not server.verify and urlsplit(self.address).hostname in {each.host.lower() for each in self._servers}:
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
+        return context
+
     def _ask(self, method: str, path: str, body: dict[str, Any] | None = None) -> Any:
         request = urllib.request.Request(  # noqa: S310 - http or https, as checked
             f"{self.address}/api/{path}",
@@ -218,7 +238,7 @@ class Management:
             data=None if body is None else json.dumps(body).encode(),
             headers={"Authorization": self._authorization, "Content-Type": "application/json"},
         )
-        context = ssl.create_default_context() if self.address.startswith("https:") else None
+        context = self._tls() if self.address.startswith("https:") else None
         with urllib.request.urlopen(request, timeout=self._timeout, context=context) as answer:  # noqa: S310 - as above
             text = answer.read()
         return json.loads(text) if text else None
@@ -234,7 +254,18 @@ class Management:
                 "(rabbitmqctl set_user_tags USER policymaker)"
             )
         except (OSError, ValueError) as error:
-            reason = getattr(error, "reason", error)
+            reason = error.reason if isinstance(error, urllib.error.URLError) else error
+            if isinstance(reason, ssl.SSLCertVerificationError):
+                return (
+                    f"cannot trust the certificate of {self.address} ({reason.verify_message}): name its authority "
+                    "with cacertfile= in an amqps:// URL or with SSL_CERT_FILE, and its host with --management"
+                )
+            is_cut = isinstance(reason, ssl.SSLError | ConnectionResetError | BrokenPipeError)
+            if is_cut and self.address.startswith("https:"):
+                return (
+                    f"cannot use TLS with {self.address} ({reason}): check the port, and if it needs a client "
+                    "certificate, name one with certfile= in an amqps:// URL"
+                )
             return f"there is no management plugin at {self.address} ({reason})"
         return ""
 

@@ -184,6 +184,8 @@ def _report(commands: list[str], absent: str, version: tuple[int, int]) -> None:
         print("If rabbitmqctl list_policies shows another policy for these queues, give these a higher priority.")
     else:
         print("The queues and policies are made.")
+    if version >= _policies.WITH_TIMEOUTS_IN_QUEUES:
+        print("If the time for long jobs has changed, restart the workers. Until then they keep the former one.")
     if version < (3, 12):
         print(
             "This RabbitMQ has no policy for long jobs. If jobs take more than 30 minutes, set "

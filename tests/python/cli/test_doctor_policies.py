@@ -69,3 +69,8 @@ def test_only_the_policy_that_applies_is_told() -> None:
     assert "jobs of mail run again after 120 minutes" in longest_job(wanted, found, VERSION)
     found[-1] = theirs({"expires": 1000}, 10)
     assert all("it does not apply" in compare(policy, found) for policy in wanted)
+
+
+def test_from_4_3_on_the_jobs_of_a_lost_server_return_soon() -> None:
+    earlier = policies(["mail"], (4, 2), 3600)
+    assert compare(policies(["mail"], (4, 3), None)[1], earlier) == "consumer-disconnected-timeout is None, not 5000"
