@@ -1,4 +1,4 @@
-"""The threads in which the coroutines of workflows run what blocks."""
+"""The threads in which coroutines run what blocks."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["start_step", "store_outcome", "to_store_thread", "to_store_thread_or_here"]
+__all__ = ["start_step", "store_outcome", "to_asking_thread", "to_store_thread", "to_store_thread_or_here"]
 
 T = TypeVar("T")
 
@@ -58,8 +58,13 @@ async def to_store_thread(function: Callable[..., T], *args: Any) -> T:
     return await _start_at_store(function, *args)
 
 
+async def to_asking_thread(function: Callable[..., T], *args: Any, **kwargs: Any) -> T:
+    """Do the same for a call about a job that was sent. No step waits for these threads."""
+    return await asyncio.wrap_future(_submit(_STORE_THREADS, "leveret-ask", partial(function, *args, **kwargs)))
+
+
 async def to_store_thread_or_here(function: Callable[..., T], *args: Any) -> T:
-    """Do the same, but block the event loop if there is no thread."""
+    """Do what `to_store_thread` does, but block the event loop if there is no thread."""
     try:
         started = [_start_at_store(function, *args)]
     except RuntimeError:

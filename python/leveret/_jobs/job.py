@@ -181,9 +181,9 @@ class Job(Generic[C]):
 
     async def state_async(self) -> JobState:
         """Do what `state` does, without blocking the event loop."""
-        import asyncio
+        from leveret._base.step_threads import to_asking_thread
 
-        return await asyncio.to_thread(self.state)
+        return await to_asking_thread(self.state)
 
     def watch(self, *, repeat: float | timedelta | None = None) -> Generator[JobUpdate]:
         """Yield the job's state and progress: now, and the latest whenever they have changed.
@@ -275,9 +275,9 @@ class Job(Generic[C]):
 
     async def cancel_async(self, *, terminate: bool = False) -> bool:
         """Do what `cancel` does, without blocking the event loop."""
-        import asyncio
+        from leveret._base.step_threads import to_asking_thread
 
-        return await asyncio.to_thread(self.cancel, terminate=terminate)
+        return await to_asking_thread(self.cancel, terminate=terminate)
 
     def tell(self, name: str, value: object = None, *, transaction: object = None) -> bool:
         """Give the job a value that its handler gets from `current_job().receive(name)`, now or later.
@@ -328,9 +328,9 @@ class Job(Generic[C]):
 
     async def progress_async(self) -> Progress | None:
         """Do what `progress` does, without blocking the event loop."""
-        import asyncio
+        from leveret._base.step_threads import to_asking_thread
 
-        return await asyncio.to_thread(self.progress)
+        return await to_asking_thread(self.progress)
 
     def __await__(self) -> Generator[Any, None, C]:
         """Wait for the result without a timeout."""
@@ -442,9 +442,9 @@ class Jobs(Sequence[Job[C]]):
 
     async def cancel_async(self, *, terminate: bool = False) -> int:
         """Do what `cancel` does, without blocking the event loop."""
-        import asyncio
+        from leveret._base.step_threads import to_asking_thread
 
-        return await asyncio.to_thread(self.cancel, terminate=terminate)
+        return await to_asking_thread(self.cancel, terminate=terminate)
 
     @overload
     def results(self, timeout: float | timedelta | None = None) -> Iterator[C]: ...

@@ -53,14 +53,14 @@ async def tell_async(  # noqa: PLR0913, PLR0917 - as above
     outcomes: Outcomes, message: int, line: int, name: str, value: object, transaction: object = None
 ) -> bool:
     """Do what `Job.tell_async` describes."""
-    import asyncio
+    from leveret._base.step_threads import to_asking_thread
 
     call = _Tell(outcomes, message, line, name)
     if transaction is None or outcomes.connection.is_redirected:
-        return await asyncio.to_thread(call.store, value)
-    client = await asyncio.to_thread(outcomes.connection.client)
+        return await to_asking_thread(call.store, value)
+    client = await to_asking_thread(outcomes.connection.client)
     inside = TransactionTell(client, await callers_connection(transaction) or transaction, call.cannot, may_await=True)
-    answer = await asyncio.to_thread(call.for_transaction, value)
+    answer = await to_asking_thread(call.for_transaction, value)
     return answer is not None and await inside.store_async(answer)
 
 
