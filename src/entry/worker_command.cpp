@@ -315,7 +315,9 @@ int run(const worker_command_options& options, const registry& own_tasks) {
   if (summary.grace_exceeded) {
     if (options.site != nullptr) options.site->print_unread();
     say(options, LEVERET_ERROR, "grace_exceeded",
-        "running jobs did not end within the grace period; they will start again, which uses up no retry");
+        summary.was_locked_out
+            ? "cannot store how the last jobs have ended, because the password is refused; they will start again"
+            : "running jobs did not end within the grace period; they will start again, which uses up no retry");
     if (is_embedded) return 1;
     std::fflush(stderr);
     std::_Exit(1);  // their threads still run, so nothing may be destroyed

@@ -188,6 +188,10 @@ struct client::state final : message_publisher {
   /// Publishes lines as one message, after `prepare`. Calls `then` on the loop.
   void publish(const envelope& e, std::string_view lines, std::uint32_t jobs, clock::time_point since,
                const on_answer& then) override;
+  [[nodiscard]] bool is_locked_out(const envelope& e) const override {
+    const health is = broker->how_it_is();
+    return is.is_password_refused && (!is.is_of_store || !e.turn.empty());
+  }
   /// `again`: if the queue was deleted since it was declared, declares it and publishes the message once more.
   void publish(const message& m, const published& made, clock::time_point deadline, bool again, const on_answer& then);
 

@@ -1,6 +1,7 @@
 #include "sending/coalescer.hpp"
 
 #include <algorithm>
+#include <iterator>
 #include <utility>
 
 #include "message/ordered.hpp"
@@ -158,14 +159,27 @@ void coalescer::prepared(const std::string& key, const maybe_failure& why) {
 void coalescer::answered(const std::string& key, const batch& sent, const published& message,
                          const publish_outcome& outcome) {
   const loop::clock::time_point now = loop_.now();
+  // Otherwise each message that waits would need a refused login of its own.
+  const bool fails_all = outcome.status != publish_status::accepted && outcome.why.code == errc::broker_unavailable &&
+                         to_.is_locked_out(sent.to);
+  std::vector<batch> failed;
   std::size_t waited = 0;
   {
     const std::lock_guard<std::mutex> lock(mutex_);
-    waited = outboxes_.find(key)->second.jobs;
+    outbox& box = outboxes_.find(key)->second;
+    if (fails_all) {
+      failed.assign(std::make_move_iterator(box.waiting.begin()), std::make_move_iterator(box.waiting.end()));
+      box.waiting.clear();
+      box.jobs = 0;
+    }
+    waited = box.jobs;
   }
   // The outbox counts as busy during the callbacks, so that a thread that immediately sends again waits for the others.
   std::uint32_t line = 0;
   for (const on_sent& then : sent.senders) then(message, ++line, outcome);
+  for (const batch& each : failed) {
+    for (const on_sent& then : each.senders) then({}, 0, outcome);
+  }
 
   const std::lock_guard<std::mutex> lock(mutex_);
   const auto at = outboxes_.find(key);

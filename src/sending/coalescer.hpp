@@ -105,6 +105,8 @@ class message_publisher {
   /// Publishes lines as one message. `since`: when the first of them was sent.
   virtual void publish(const envelope& e, std::string_view lines, std::uint32_t jobs, loop::clock::time_point since,
                        const on_answer& then) = 0;
+  /// Whether the server for these jobs refuses a password that cannot change.
+  [[nodiscard]] virtual bool is_locked_out(const envelope& /*e*/) const { return false; }
 
  protected:
   ~message_publisher() = default;

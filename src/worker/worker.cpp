@@ -36,6 +36,8 @@ constexpr std::chrono::hours kProgressTtl{24};
 constexpr std::chrono::milliseconds kLookForPauses{500};
 constexpr std::chrono::milliseconds kLookForRest{500};
 constexpr std::chrono::milliseconds kLookForStop{100};
+constexpr std::chrono::milliseconds kLookForDelivery{20};
+constexpr std::chrono::milliseconds kLookForLockout{500};
 
 /// The state of the worker that started last, until it stops.
 std::mutex newest_mutex;
@@ -106,6 +108,7 @@ struct worker::state {
   bool finished = false;
   bool drained = false;
   bool hurried = false;
+  bool is_locked_out = false;
   bool stopped = false;
   worker_summary last;
 
@@ -171,6 +174,33 @@ struct worker::state {
     measured.forget_errors_until(std::min(paused->erased_at(), events.wall() - 2 * options.report_every.count()));
     f.measures = measured.json(handlers->times(), std::exchange(last_report, events.wall()));
     return f;
+  }
+
+  void begin_reports() {
+    if (started != 0) return;
+    started = events.wall();
+    if (options.report_every.count() > 0) report_itself();
+  }
+
+  /// Jobs of the first queues run while later ones are declared, and the worker may stop before the last one.
+  void report_from_first_delivery() {
+    if (started != 0 || handlers->stopping().load()) return;
+    if (decisions->first_delivery() != loop::clock::time_point()) return begin_reports();
+    events.after(kLookForDelivery, [this] { report_from_first_delivery(); });
+  }
+
+  /// Ends the grace period if no job runs, and only a new password could store their ends. It looks twice, which gives
+  /// the broker time to take jobs back if only its store refuses.
+  void look_for_lockout(bool was_so = false) {
+    events.after(kLookForLockout, [this, was_so] {
+      const health is = broker->how_it_is();
+      if (is.state == health_state::closed) return;
+      const bool is_so = is.is_password_refused && decisions->running(1).empty();
+      if (!is_so || !was_so) return look_for_lockout(is_so);
+      const std::lock_guard<std::mutex> lock(mutex);
+      is_locked_out = true;
+      changed.notify_all();
+    });
   }
 
   /// Runs on the loop, repeatedly until the worker stops.
@@ -372,6 +402,7 @@ void worker::start() {
         *unknown = why;
       }
       if (--*open > 0) return;
+      s.report_from_first_delivery();
       // A burst would end as if its queues were empty.
       s.decisions->start([&s, ready, unknown](const maybe_failure& failed) {
         ready->set_value(failed || !s.options.burst ? failed : *unknown);
@@ -392,8 +423,7 @@ void worker::start() {
     throw_error(why->code, why->text);
   }
   s.events.post([&s] {
-    s.started = s.events.wall();
-    if (s.options.report_every.count() > 0) s.report_itself();
+    s.begin_reports();
     s.former->follow();
     s.dropped->follow();
   });
@@ -445,6 +475,8 @@ worker_summary worker::stop(std::chrono::milliseconds grace) {
   s.events.post([&s, end = coarse_wall_now() + grace.count()] {
     s.jobs.stops_at.store(end, std::memory_order_release);
     s.handlers->set_grace_end(end);
+    s.report_from_first_delivery();
+    s.look_for_lockout();
     s.paused->stop();
     s.former->stop();
     s.dropped->stop();
@@ -455,10 +487,12 @@ worker_summary worker::stop(std::chrono::milliseconds grace) {
     });
   });
   bool exceeded = false;
+  bool is_locked_out = false;
   {
     std::unique_lock<std::mutex> lock(s.mutex);
-    s.changed.wait_for(lock, grace, [&s] { return s.drained || s.hurried; });
-    exceeded = !s.drained;
+    s.changed.wait_for(lock, grace, [&s] { return s.drained || s.hurried || s.is_locked_out; });
+    is_locked_out = s.is_locked_out;
+    exceeded = !s.drained && !is_locked_out;
   }
   if (exceeded) {
     // First, so that no other worker starts a job that still frees its locks here.
@@ -488,6 +522,11 @@ worker_summary worker::stop(std::chrono::milliseconds grace) {
   }
   summary.grace_exceeded = exceeded;
   s.broker->close(std::chrono::steady_clock::now() + std::chrono::seconds(exceeded ? 1 : 5));
+  if (is_locked_out) {  // the close has tried one more login
+    summary = s.read_summary();
+    const std::lock_guard<std::mutex> lock(s.mutex);
+    summary.grace_exceeded = summary.was_locked_out = !s.drained;
+  }
   if (exceeded && !s.handlers->abandon()) {
     // Handlers still run on the pool's threads and use all of this, so it exists until the program ends.
     static std::mutex left_mutex;

@@ -65,6 +65,7 @@ struct worker_summary {
   tally counts;
   double seconds = 0;  ///< from the first delivery to the last settlement
   bool grace_exceeded = false;
+  bool was_locked_out = false;  ///< the grace period ended early, because its password is refused and no job ran
 };
 
 /// The queues that a worker consumes by default: those of its tasks, sorted.

@@ -462,12 +462,22 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
     operations_.drain();
     leaders_.stop_all();
     reactor_.at(until, [this] { drained(); });
+    // A pause after a refused password could outlast the close.
+    publishing_.on_refused([this](reactor::clock::time_point) {
+      if (consuming_.up() == nullptr) reactor_.at_round_end([this] { drained(); });
+    });
+    if (is_idle()) return;
+    for (link* each : {&publishing_, &consuming_}) each->log_in_now();
+  }
+
+  [[nodiscard]] bool is_idle() const {
+    return sender_.idle() && control_.idle() && facts_.idle() && publisher_->idle() && operations_.idle() &&
+           consumers_.idle();
   }
 
   // Called at the end of every round.
   void close_when_done() {
-    if (phase_ == phase::draining && sender_.idle() && control_.idle() && facts_.idle() && publisher_->idle() &&
-        operations_.idle() && consumers_.idle()) {
+    if (phase_ == phase::draining && is_idle()) {
       drained();
     } else if (phase_ == phase::goodbye && publishing_.ended() && consuming_.ended() && control_.ended()) {
       finish_close();

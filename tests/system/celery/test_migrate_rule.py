@@ -301,7 +301,6 @@ def test_the_way_back_refuses_while_a_leveret_worker_finishes_its_job(site_on):
     with site.running("cd new && leveret celery -A shop worker -c 1") as worker:
         try:
             until((site.folder / "begun").exists, "the long job")
-            until(lambda: site.python("new", "print(len(app.leveret.workers()))") == "1\n", "its first report")
             worker.terminate()
             assert "still run" in site.back(expect=2)
         finally:

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING
 import leveret as api
 import pytest
 from support.ports import free_port
+from support.postgresql_site import TESTS, new_site
 from support.processes import PATIENCE, Worker, leveret, until
 
 if TYPE_CHECKING:
@@ -240,3 +241,21 @@ def test_a_worker_stops_while_it_declares_its_queues(node: RabbitNode, tmp_path:
             until(lambda: worker.process.poll() is not None or relay.declares > 500, "it exits")
             assert relay.declares <= 500
             assert worker.summary()["succeeded"] == 0
+
+
+def test_a_worker_that_runs_a_job_reports_itself_before_it_has_declared_all_queues(postgres, tmp_path: Path) -> None:
+    with new_site(postgres, tmp_path) as made:
+        made.app.tasks["note"].send(made.file, 1, str(made.gate))
+        made.sql(
+            "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS "
+            "$$ BEGIN PERFORM pg_sleep(1); RETURN NEW; END $$; CREATE TRIGGER slow BEFORE INSERT ON queue "
+            "FOR EACH ROW WHEN (NEW.name > 'later') EXECUTE FUNCTION slow()"
+        )
+        words = ["--url", made.url(), "--processes", "1", "--grace", "3600", "--queue", "jobs"]
+        words += [f"--queue=later-{n}" for n in range(500)]
+        with Worker("support.postgresql_site:app", *words, banner=False, cwd=TESTS) as worker:
+            until(made.runs, "its job runs")
+            worker.signal(signal.SIGTERM)
+            until(made.app.workers, "it reports itself")
+            made.gate.touch()
+            assert worker.summary()["succeeded"] == 1

@@ -5,8 +5,10 @@ from __future__ import annotations
 import http.client
 import os
 import select
+import signal
 import socket
 import time
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import ExitStack, closing
 
 import leveret
@@ -103,6 +105,72 @@ def test_idle_senders_pause_between_refused_logins_and_come_back(logins):
         logins.change("first")
         for app in apps:
             app.send_task("hold", idempotency_key="a" if "results" in app.url else None)
+
+
+def test_sends_fail_with_the_next_refused_login(logins):
+    with ThreadPoolExecutor(100) as threads, ExitStack() as stack:
+        sends = []
+        for kind, url in logins.urls.items():
+            own_store = url.replace(f"amqp://{logins.user}:first", "amqp://guest:guest")
+            app = stack.enter_context(leveret.App(own_store if "store" in kind else url, publish_deadline=3600))
+            app.send_task("hold")
+            ways = [{"idempotency_key": "a"}] if "store" in kind else [{}, {"delay": 60}, {"queue": "new"}]
+            plain = app.task(name="plain")(lambda: None)
+            sends += [plain.options(**way).send for way in ways]
+            if kind != "redis store":  # each of these waits for the one before it
+                order = {"ordered": True, "max_crashes": 1} if kind == "rabbitmq" else {"ordered": "strict"}
+                in_order = app.task(name="in_order", key=lambda: 1, **order)(lambda: None)
+                in_order.send()
+                sends += 20 * [in_order.send]
+        logins.change("second")
+        until(lambda: min(logins.refusals()) > 0, "they have lost their connections")
+        for sent in as_completed([threads.submit(send) for send in sends], PATIENCE):
+            with pytest.raises((leveret.PublishRefused, leveret.BrokerUnavailable), match="password"):
+                sent.result()
+
+
+def test_a_send_waits_for_a_password_file_to_change(logins, tmp_path):
+    passfile = tmp_path / "pgpass"
+    passfile.touch(0o600)
+    passfile.write_text("*:*:*:*:first")
+    url = logins.urls["postgresql"].replace(":first", "") + f"&passfile={passfile}"
+    with ThreadPoolExecutor() as threads, leveret.App(url, publish_deadline=3600) as app:
+        app.send_task("hold")
+        logins.change("second")
+        sent, before = threads.submit(app.send_task, "hold"), logins.refusals()[0]
+        until(lambda: logins.refusals()[0] > before, "another login is refused")
+        passfile.write_text("*:*:*:*:second")
+        sent.result(PATIENCE)
+
+
+def test_a_stopping_worker_waits_for_its_jobs_but_not_for_its_password(logins, tmp_path):
+    (tmp_path / "tasks.py").write_text(TASKS)
+    urls = {
+        kind.replace(" ", "-"): url.replace(f"amqp://{logins.user}:first", "amqp://guest:guest")
+        for kind, url in {**logins.urls, "last": logins.urls["postgresql"]}.items()
+    } | {"rabbitmq": logins.urls["rabbitmq"]}
+    with ExitStack() as stack:
+        workers = {}
+        for kind, url in urls.items():
+            words = ["tasks:app", "--url", url, "--queue", kind, "--processes", "1", "--grace", "3600"]
+            workers[kind] = stack.enter_context(Worker(*words, cwd=tmp_path))
+            with leveret.App(url) as app:
+                app.send_task("hold", [kind], queue=kind)
+            until((tmp_path / kind).exists, "its job runs")
+        logins.change("second")
+        for worker in workers.values():
+            worker.wait_log("login_refused")
+            worker.signal(signal.SIGTERM)
+        last = workers.pop("last")
+        for kind in workers:
+            (tmp_path / kind).unlink()
+        workers.pop("rabbitmq").wait()  # its message has returned with the connection
+        for worker in workers.values():
+            worker.wait(expect=1)
+            worker.wait_log("because the password is refused")
+        logins.change("first")
+        (tmp_path / "last").unlink()
+        assert last.summary()["succeeded"] == 1
 
 
 def test_a_sender_that_has_never_logged_in_pauses_too(logins):

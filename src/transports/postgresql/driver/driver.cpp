@@ -192,6 +192,8 @@ void driver::connect_first(store_need need) {
 
 void driver::try_to_connect() {
   const bool was_lost = how_it_is().state == health_state::connecting;  // not just closed for lack of work
+  const time_point began = now();
+  refused_login_ = time_point::min();
   try {
     connect();
     if (was_lost && limits_.warn) {
@@ -200,6 +202,7 @@ void driver::try_to_connect() {
     }
   } catch (const connection_lost& e) {
     on_lost(cannot_connect(at_, e.what()), cause_of(e) == login_cause::password);
+    if (how_it_is().is_password_refused) refused_login_ = began;
     // The server may have been restarted, and the transactions that hold its places must be able to send.
     const std::lock_guard lock(mutex_);
     if (is_full(e.what())) broker_.server = 0;
@@ -252,8 +255,10 @@ void driver::sleep(time_point until) {
 void driver::run() {
   os::name_thread("leveret-pg");
   const std::chrono::milliseconds idle = max_idle();
+  time_point closes_since = kNever;
   while (true) {
     const bool was_closing = is_closing();  // before the inbox is taken, so that nothing stays in it
+    if (was_closing && closes_since == kNever) connect_at_ = closes_since = now();  // a pause could outlast the close
     take_inbox();
     time_point next = kNever;
     bool has_work = false;
@@ -271,7 +276,7 @@ void driver::run() {
         has_work = has_work || each->has_work();
       }
       if (session_ && (next > now() || now() >= connect_at_ + kMaxReconnectPause)) failures_ = 0;
-      if (was_closing && (!has_work || is_past_close({}))) break;
+      if (was_closing && (!has_work || is_past_close({}) || is_refused_since(closes_since))) break;
       // It connects again even without work, so that its health is known.
       const bool connects = !session_ && (next <= now() || how_it_is().state == health_state::connecting);
       if (connects && now() >= connect_at_) {

@@ -82,6 +82,8 @@ class driver {
   [[nodiscard]] std::int64_t session_id() const noexcept { return id_ + sessions_; }
   /// The notifications since the last call: see wakeups.hpp.
   [[nodiscard]] std::vector<std::string> take_woken();
+  /// Whether the last login began at or after `time`, and was refused for a password that cannot change.
+  [[nodiscard]] bool is_refused_since(time_point time) const noexcept { return refused_login_ >= time; }
   /// Why a call had to wait until its deadline.
   [[nodiscard]] failure too_late(const std::string& doing) const;
   void set_health(health_state state, const std::string& detail);
@@ -110,6 +112,7 @@ class driver {
   std::uint32_t failures_ = 0;
   std::uint32_t refusals_ = 0;  // of the password, since the last session
   time_point connect_at_;
+  time_point refused_login_ = time_point::min();  // when it began
   time_point last_work_;
   // By the wall clock, because the steady one stands still while a machine is suspended.
   std::chrono::system_clock::time_point awake_ = std::chrono::system_clock::now();

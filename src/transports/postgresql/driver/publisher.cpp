@@ -26,7 +26,7 @@ std::string publishing(const std::vector<message>& messages) {
 }  // namespace
 
 void publisher::publish(std::vector<message> messages, time_point deadline, answer then) {
-  const auto c = std::make_shared<call>(call{std::move(messages), deadline, std::move(then)});
+  const auto c = std::make_shared<call>(call{std::move(messages), driver_.now(), deadline, std::move(then)});
   if (!driver_.hand_in([this, c] { waiting_.push_back(c); })) {
     fail(*c, publish_status::refused, driver_.closed(publishing(c->messages)));
   }
@@ -51,7 +51,7 @@ time_point publisher::prepare() {
 void publisher::expire() {
   const time_point now = driver_.now();
   const auto expired = [&](const call_ptr& c, publish_status status) {
-    if (c->then && c->deadline <= now) {
+    if (c->then && (c->deadline <= now || driver_.is_refused_since(c->since))) {
       fail(*c, status, c->blocked && driver_.is_connected() ? *c->blocked : driver_.too_late(publishing(c->messages)));
     }
     return !c->then;

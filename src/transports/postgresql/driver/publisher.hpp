@@ -32,6 +32,7 @@ class publisher final : public activity {
  private:
   struct call {
     std::vector<message> messages;
+    time_point since;
     time_point deadline;
     answer then;  // empty when it is answered
     std::vector<publish_outcome> outcomes = {};

@@ -21,7 +21,8 @@ constexpr std::chrono::milliseconds kLeadAnswer{1500};
 }  // namespace
 
 void requests::add(request r) {
-  r.deadline = driver_.now() + lim().connect_timeout;
+  r.since = driver_.now();
+  r.deadline = r.since + lim().connect_timeout;
   const auto shared = std::make_shared<request>(std::move(r));
   const auto receive = [this, shared] {
     waiting_.push_back(shared);
@@ -166,8 +167,9 @@ void requests::attempt(request_ptr& r, const std::function<void()>& part) {
 void requests::expire() {
   if (driver_.is_connected()) return;
   const time_point now = driver_.now();
-  const auto late = std::stable_partition(waiting_.begin(), waiting_.end(),
-                                          [now](const request_ptr& r) { return r->deadline > now; });
+  const auto late = std::stable_partition(waiting_.begin(), waiting_.end(), [this, now](const request_ptr& r) {
+    return r->deadline > now && !driver_.is_refused_since(r->since);
+  });
   std::for_each(late, waiting_.end(), [this](const request_ptr& r) { r->fail(driver_.too_late(r->doing)); });
   waiting_.erase(late, waiting_.end());
 }

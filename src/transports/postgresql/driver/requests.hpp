@@ -67,6 +67,7 @@ class requests final : public activity {
     std::function<statement(session&)> first;        // may be empty
     std::function<bool(session&, const rows*)> run;  // true: it has answered
     std::function<void(const failure&)> fail;
+    time_point since = {};
     time_point deadline = {};  // for waiting for a connection or a lock
     bool is_repeated = false;
   };

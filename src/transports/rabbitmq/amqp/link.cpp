@@ -22,7 +22,14 @@ void link::need() {
   connect();
 }
 
+void link::log_in_now() {
+  if (connection_ || closing_ || refused_ == refusal::none) return;
+  reactor_.cancel(timer_);
+  connect();
+}
+
 void link::connect() {
+  login_began_ = reactor::clock::now();
   connection_ = std::make_shared<connection>(reactor_, servers_[at_], limits_, purpose_);
   connection* const attempt = connection_.get();
   timer_ = reactor_.after(limits_.connect_timeout, [this, attempt] {
@@ -106,6 +113,9 @@ void link::lost(failure why) {
     for (const user& u : users_) {
       if (u.on_down) u.on_down(why);
     }
+  }
+  if (is_refused && refused_ == refusal::password && tried_ >= servers_.size()) {
+    for (const auto& then : on_refused_) then(login_began_);
   }
   if (closing_) return;
   // Tries the next server of a round almost immediately. The small delay spreads the clients of a server that has just

@@ -39,6 +39,10 @@ class link {
   void add(user u) { users_.push_back(std::move(u)); }
   void on_up(std::function<void()> then) { add({std::move(then), {}, {}}); }
   void on_down(std::function<void(const failure&)> then) { add({{}, std::move(then), {}}); }
+  /// Called when a password is refused, and each other server has failed too. It gets the time when that login began.
+  void on_refused(std::function<void(reactor::clock::time_point)> then) { on_refused_.push_back(std::move(then)); }
+  /// Ends the pause after a refused login.
+  void log_in_now();
   /// Connects if there is no connection, and reconnects until `close`.
   void need();
   /// Calls `then` once, after the first attempt with each server, with the errors or none.
@@ -85,7 +89,9 @@ class link {
   std::vector<user> users_;
   std::function<void(maybe_failure)> on_first_;
   std::function<void()> on_change_;
+  std::vector<std::function<void(reactor::clock::time_point)>> on_refused_;
   std::shared_ptr<connection> connection_;
+  reactor::clock::time_point login_began_;
   bool needed_ = false;
   bool up_ = false;
   bool blocked_ = false;

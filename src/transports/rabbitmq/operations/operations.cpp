@@ -93,6 +93,12 @@ operations::operations(reactor& r, link& l) : reactor_(r), link_(l) {
     const auto running = running_;
     for (const auto& op : running) begin(op);
   });
+  link_.on_refused([this](reactor::clock::time_point login) {
+    const auto running = running_;
+    for (const auto& op : running) {
+      if (op->since_ <= login) op->fail({errc::broker_unavailable, "cannot " + op->what_ + ": " + link_.detail()});
+    }
+  });
 }
 
 void operations::run(std::string what, std::function<void(operation&)> begin_op, std::function<void(failure)> on_fail) {

@@ -83,6 +83,7 @@ class operation final : public std::enable_shared_from_this<operation> {
 
   operations* owner_ = nullptr;
   std::string what_;
+  reactor::clock::time_point since_ = reactor::clock::now();
   const char* permission_ = "configure and the read";
   std::function<void(operation&)> begin_;
   std::function<void(failure)> on_fail_;

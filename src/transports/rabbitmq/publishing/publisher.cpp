@@ -57,6 +57,11 @@ void publisher::start() {
   u.on_up = [this] { up(); };
   u.is_stuck = [this] { return is_stuck(); };
   link_.add(std::move(u));  // the channel reports a lost connection
+  link_.on_refused([this](reactor::clock::time_point login) {
+    for (const outgoing& m : ready_) {
+      if (m.group->waits_since <= login && !m.group->all_ended()) expire(m.group);
+    }
+  });
 }
 
 bool publisher::is_stuck() {
@@ -101,6 +106,7 @@ void publisher::publish(std::vector<outgoing> messages) {
 
 void publisher::set_deadline(const std::shared_ptr<publish_group>& group, reactor::clock::time_point deadline) {
   if (group->all_ended()) return;
+  group->waits_since = reactor::clock::now();
   group->timer = reactor_.at(deadline, [this, group] { expire(group); });
 }
 

@@ -45,6 +45,7 @@ class publish_group {
   [[nodiscard]] bool all_ended() const noexcept { return left_ == 0; }
   [[nodiscard]] std::size_t size() const noexcept { return told_.size(); }
   reactor::timer_id timer = 0;
+  reactor::clock::time_point waits_since = reactor::clock::time_point::max();  ///< only if it has a deadline
 
  private:
   reactor& reactor_;

@@ -184,6 +184,7 @@ class redis_store final : public backend, parts::result_store {
   // ---- the connection ----
 
   void connect() {
+    before_login_.assign(open_.begin(), open_.end());
     detail_ = detail_.empty() ? "connecting" : detail_;
     // Half the time that a call may take, so that a second connection can still answer it.
     const std::chrono::milliseconds patience =
@@ -199,6 +200,7 @@ class redis_store final : public backend, parts::result_store {
       reactor_.cancel(timer_);
       up_ = true;
       failures_ = refusals_ = 0;
+      before_login_.clear();
       record_login(where_);
       detail_.clear();
       update_health();
@@ -230,6 +232,9 @@ class redis_store final : public backend, parts::result_store {
     sent_.clear();
     update_health();
     tell_first(why);
+    for (const operation_ptr& op : std::exchange(before_login_, {})) {
+      if (cause_ == loss::password && !op->ended) too_late(op);
+    }
     if (phase_ == phase::closed) return;
     const auto wait = cause_ == loss::password
                           ? refusal_backoff(refusals_++, limits_)
@@ -269,6 +274,9 @@ class redis_store final : public backend, parts::result_store {
     take_calls();  // calls before `close` count as accepted
     phase_ = phase::draining;
     reactor_.at(until, [this] { finish_close(); });
+    if (connection_ || open_.empty()) return;
+    reactor_.cancel(timer_);  // a pause could outlast the close
+    connect();
   }
 
   // Called at the end of every round.
@@ -307,10 +315,11 @@ class redis_store final : public backend, parts::result_store {
   loss cause_ = loss::outage;
   std::uint32_t failures_ = 0;
   std::uint32_t refusals_ = 0;
-  net::reactor::timer_id timer_ = 0;        // for the timeout of a connection attempt, or for the next attempt
-  std::unordered_set<operation_ptr> open_;  // without an answer
-  std::deque<operation_ptr> waiting_;       // with commands to send
-  std::deque<sent_command> sent_;           // commands without a reply, in order
+  net::reactor::timer_id timer_ = 0;         // for the timeout of a connection attempt, or for the next attempt
+  std::unordered_set<operation_ptr> open_;   // without an answer
+  std::vector<operation_ptr> before_login_;  // those that were open when the current login began
+  std::deque<operation_ptr> waiting_;        // with commands to send
+  std::deque<sent_command> sent_;            // commands without a reply, in order
   phase phase_ = phase::open;
   std::promise<std::pair<std::string, loss>>
       first_;  // why the first connection attempt has failed; empty if it has not
