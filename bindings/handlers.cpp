@@ -178,6 +178,7 @@ core::next_attempt next_of(nb::handle said) {
   next.ends_cancelled = ends == "cancelled";
   next.ends_expired = ends == "expired";
   read_field(said, "holds_rates", next.holds_rates);
+  if (!said.attr("held_name").is_none()) read_field(said, "held_name", next.held_name.emplace());
   if (const nb::object given = said.attr("wait"); !given.is_none()) {
     core::job_wait& wait = next.wait.emplace();
     read_field(given, "steps", wait.steps);

@@ -230,6 +230,8 @@ typedef struct leveret_host {
   void (*end_job)(leveret_call* job, leveret_outcome outcome);
   /* A host without this function would also ignore the backoff and the memory limit in a signature. */
   void (*add_lifespan)(leveret_registry* registry, const leveret_lifespan* lifespan);
+  /* As `hold_limit`, but only for the task's rates that have this name. */
+  void (*hold_named_limit)(leveret_call* call, const char* name, size_t size);
 } leveret_host;
 
 /* Whether a host has this function of leveret_host. */

@@ -158,7 +158,8 @@ template <class E>
 }
 
 /// Ends an attempt that asked for another one.
-inline leveret_outcome end_by_retry(const leveret_host* host, leveret_call* call, const retry_requested& asked) {
+inline leveret_outcome end_by_retry(const leveret_host* host, leveret_call* call, const retry_requested& asked,
+                                    const std::string* limit = nullptr) {
   const bool can = LEVERET_HOST_HAS(host, next_attempt);
   if (asked.others != nullptr) {
     const std::string wrong = "cannot try again with other arguments: ";
@@ -175,7 +176,9 @@ inline leveret_outcome end_by_retry(const leveret_host* host, leveret_call* call
   } else if (!asked.charged && can) {
     host->next_attempt(call, 0, {}, {});
   }
-  if (asked.holds_limit && !LEVERET_HOST_HAS(host, hold_limit)) {
+  if (limit != nullptr && LEVERET_HOST_HAS(host, hold_named_limit)) {
+    host->hold_named_limit(call, limit->data(), limit->size());
+  } else if (limit != nullptr || (asked.holds_limit && !LEVERET_HOST_HAS(host, hold_limit))) {
     const std::string_view wrong =
         "cannot hold the limit: this worker is too old, so only this job waits; upgrade Leveret";
     host->log(call, LEVERET_WARNING, wrong.data(), wrong.size());
@@ -191,6 +194,8 @@ inline leveret_outcome end_by_exception(const leveret_host* host, leveret_call* 
     throw;
   } catch (const rejected& thrown) {
     return end(host, call, LEVERET_REJECTED, thrown.why);
+  } catch (const named_hold& thrown) {
+    return end_by_retry(host, call, thrown, &thrown.limit);
   } catch (const retry_requested& thrown) {
     return end_by_retry(host, call, thrown);
   } catch (...) {

@@ -34,6 +34,11 @@ struct retry_requested {
 
 namespace detail {
 
+/// A type of its own, so that `retry_requested` keeps its layout for code that was built with earlier headers.
+struct named_hold : retry_requested {
+  std::string limit;
+};
+
 /// Whole milliseconds, rounded up, from 0 to a century. Accepts floating-point durations too.
 template <class Rep, class Period>
 [[nodiscard]] std::chrono::milliseconds to_milliseconds(std::chrono::duration<Rep, Period> duration) {
@@ -70,6 +75,15 @@ template <class Rep, class Period>
                              bool charged = true) {
   // NOLINTNEXTLINE(bugprone-std-exception-baseclass): said at the type
   throw retry_requested{std::move(why), detail::to_milliseconds(delay), charged, {}, true};
+}
+
+/// The same, but it holds only the rates with the name `limit`. A limit without a name has that of its task. If the
+/// task has no such rate, only this job waits, and the worker logs a warning.
+template <class Rep, class Period>
+[[noreturn]] void hold_limit(std::string limit, std::chrono::duration<Rep, Period> delay,
+                             std::string why = "the handler holds its limit", bool charged = true) {
+  // NOLINTNEXTLINE(bugprone-std-exception-baseclass): said at the type
+  throw detail::named_hold{{std::move(why), detail::to_milliseconds(delay), charged, {}, true}, std::move(limit)};
 }
 
 }  // namespace LEVERET_INLINE_NAMESPACE LEVERET_HIDDEN

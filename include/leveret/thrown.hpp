@@ -53,7 +53,8 @@ class stack_watch : public std::type_info {
   // NOLINTNEXTLINE(bugprone-reserved-identifier,cert-dcl37-c,cert-dcl51-cpp): the name that the runtime calls
   bool __do_catch(const std::type_info* type, void** /*object*/, unsigned /*outer*/) const override {
     thrown_from.count = 0;
-    if (*type != typeid(rejected) && *type != typeid(retry_requested)) leveret_walk_stack(&note, nullptr);
+    if (*type != typeid(rejected) && *type != typeid(retry_requested) && *type != typeid(named_hold))
+      leveret_walk_stack(&note, nullptr);
     return false;
   }
 

@@ -42,6 +42,8 @@ struct next_attempt {
   bool ends_cancelled = false;   ///< there is no next attempt: the job has dealt with its cancellation
   bool ends_expired = false;     ///< the same for its expiry
   bool holds_rates = false;      ///< no job with the same keys of the task's rates starts before the delay is over
+  /// With `holds_rates`: only the rates of this name.
+  std::optional<std::string> held_name = {};
 };
 
 /// An attempt whose handler continues after `call` has returned, for example a coroutine. Only handlers inside this

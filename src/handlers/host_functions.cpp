@@ -183,6 +183,11 @@ leveret_host make_host_functions() noexcept {
   };
   host.end_job = [](leveret_call* job, leveret_outcome outcome) { job->outcome = outcome; };
   host.hold_limit = [](leveret_call* call) { (call->next ? *call->next : call->next.emplace()).holds_rates = true; };
+  host.hold_named_limit = [](leveret_call* call, const char* name, std::size_t size) {
+    auto& next = call->next ? *call->next : call->next.emplace();
+    next.holds_rates = true;
+    next.held_name.emplace(name, size);
+  };
 
   host.job_id = [](leveret_call* call) { return string_of(call->job_id); };
   host.task_name = [](leveret_call* call) { return string_of(call->job->task); };

@@ -52,19 +52,27 @@ bool running_attempt::is_within_limits(const registered_task& of, outcome_sink& 
   return false;
 }
 
-std::vector<rate_hold> running_attempt::hold_rates(std::int64_t delay_ms) const {
+std::vector<rate_hold> running_attempt::hold_rates(std::int64_t delay_ms,
+                                                   const std::optional<std::string>& only) const {
   const unix_ms now = time.wall();
   const unix_ms until = now + std::clamp<unix_ms>(delay_ms, 0, kUnusedGateStays.count());
   std::vector<rate_hold> all;
+  std::string others;
   for (const task_limit& limit : settings.tasks->find(task)->limits) {
     if (limit.per.count() == 0) continue;
+    if (const std::string_view name = limit.name.empty() ? task : std::string_view(limit.name); only && name != *only) {
+      others.append(others.empty() ? "\"" : " or \"").append(name).push_back('"');
+      continue;
+    }
     all.push_back({limit.gate_of(line, foreign), until});
     settings.holds.hold(all.back().gate, until, now);
   }
   if (all.empty() && settings.log != nullptr) {
+    const std::string why = only && !others.empty()
+                                ? "it has no rate named \"" + *only + "\", so only this job waits; name " + others
+                                : "it has no rate, so only this job waits; give the task a limit with per";
     settings.log->log(LEVERET_WARNING, "no_rate_to_hold", who.id,
-                      "cannot hold the limit of \"" + std::string(task) +
-                          "\": it has no rate, so only this job waits; give the task a limit with per");
+                      "cannot hold the limit of \"" + std::string(task) + "\": " + why);
   }
   return all;
 }
@@ -155,7 +163,7 @@ void running_attempt::end(outcome_sink& sink, leveret_outcome outcome, std::stri
     ended.line = marked;
     if (next->progressed) ended.retry_count = 0;
   }
-  if (outcome == LEVERET_RETRY_AFTER && next && next->holds_rates) ended.holds = hold_rates(delay_ms);
+  if (outcome == LEVERET_RETRY_AFTER && next && next->holds_rates) ended.holds = hold_rates(delay_ms, next->held_name);
   ended.decide(sink, outcome, result, complete, failure, delay_ms, next);
 }
 

@@ -42,7 +42,7 @@ struct running_attempt {
   void end_otherwise(outcome_sink& sink, line_fate fate, std::string error, std::uint32_t attempts) const;
 
   // The parts of `end`.
-  [[nodiscard]] std::vector<rate_hold> hold_rates(std::int64_t delay_ms) const;
+  [[nodiscard]] std::vector<rate_hold> hold_rates(std::int64_t delay_ms, const std::optional<std::string>& only) const;
   void decide(outcome_sink& sink, leveret_outcome outcome, std::string_view result, bool complete,
               std::string_view failure, std::int64_t delay_ms, const std::optional<next_attempt>& next) const;
   /// For a task that catches cancellations. Returns false if the attempt ends as those of other tasks do.

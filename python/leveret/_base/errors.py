@@ -142,10 +142,10 @@ class RetryAfter(BaseException):
         job: The arguments of the next attempt. None: the same as now.
         charged: Whether this attempt counts as a failed one. It never does while the worker is stopping.
         limited: Whether `max_retries` applies.
-        hold_limit: Whether other jobs of its key wait too.
+        hold_limit: Whether other jobs of its key wait too, or the name of the limit at which they do.
     """
 
-    hold_limit = False
+    hold_limit: bool | str = False
 
     def __init__(
         self,
@@ -154,7 +154,7 @@ class RetryAfter(BaseException):
         *,
         charged: bool = True,
         limited: bool = True,
-        hold_limit: bool = False,
+        hold_limit: bool | str = False,
     ) -> None:
         """Create it.
 
@@ -167,6 +167,7 @@ class RetryAfter(BaseException):
                 give up.
             hold_limit: With True, no job starts during the delay that has this job's key of one of the task's rates.
                 Use it after a refusal such as HTTP 429. Other workers start such jobs for at most half a second more.
+                With a name, only the task's rates of that name are held. A limit without a name has that of its task.
         """
         super().__init__(delay)
         if job is not None and not hasattr(job, "positional"):

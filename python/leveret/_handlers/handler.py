@@ -92,6 +92,7 @@ class NextAttempt(NamedTuple):
     ends: str = ""
     """`cancelled` or `expired` if the job has dealt with that, and has no next attempt."""
     holds_rates: bool = False
+    held_name: str | None = None
 
 
 class Verdict(NamedTuple):
@@ -352,6 +353,8 @@ class Handler:
             arguments = _NextArguments(*(bytes(each).decode() for each in (line.args, line.kwargs, line.value_types)))
         limited = bool(asked.limited) or not asked.charged
         again = NextAttempt(asked.charged, limited, arguments=arguments, holds_rates=bool(asked.hold_limit))
+        if isinstance(asked.hold_limit, str):
+            again = again._replace(held_name=asked.hold_limit.encode(errors="replace").decode())
         return Verdict(RETRY_AFTER, cut(because(asked), LONGEST_TEXT), delay, None if again == NextAttempt() else again)
 
 

@@ -14,7 +14,7 @@ from leveret.testing import Engine
 TOKENS = at_most(1000, per=60, key="tenant", cost="tokens")
 
 
-def asking(limit, refusals=(), **settings):
+def asking(limit, refusals=(), *, hold=True, **settings):
     """Return an app, its task, and the list of what has run. Each of `refusals` gets a 429 once."""
     app, ran, left = leveret.App(), [], list(refusals)
 
@@ -22,7 +22,7 @@ def asking(limit, refusals=(), **settings):
     def ask(tenant, tokens=7):
         if (tenant, tokens) in left:
             left.remove((tenant, tokens))
-            raise leveret.RetryAfter(30, hold_limit=True)
+            raise leveret.RetryAfter(30, hold_limit=hold)
         ran.append((tenant, tokens))
 
     return app, ask, ran
@@ -151,3 +151,33 @@ def test_a_purge_of_a_large_job_lets_the_small_one_behind_it_pass():
         purge(connection_of(app).client(), "large")
         engine.run_until_idle()
         assert small.state() == "succeeded"
+
+
+SHARED = at_most(100, per=60, name="api")
+
+
+@pytest.mark.parametrize(
+    ("own", "hold", "go_on"), [("plan", "plan", ["b"]), (None, "ask", ["b"]), ("plan", "api", []), ("plan", True, [])]
+)
+def test_a_hold_with_a_name_leaves_the_other_rates_alone(own, hold, go_on):
+    app, ask, ran = asking([at_most(10, per=60, key="tenant", name=own), SHARED], [("a", 1)], hold=hold)
+    with Engine(app) as engine:
+        ask.send("a", 1)
+        engine.run_until_idle()
+        ask.send_many([("a",), ("b",)])
+        engine.advance(29)
+        assert [tenant for tenant, _ in ran] == go_on
+        engine.advance(32)
+        assert len(ran) == 3
+
+
+@pytest.mark.parametrize("hold", ["apy", "places"])
+def test_a_hold_of_a_name_that_is_no_rate_of_the_task_warns_and_stops_no_other_job(hold, caplog):
+    app, ask, ran = asking([TOKENS, SHARED, at_most(5, name="places")], [("a", 1)], hold=hold)
+    with Engine(app) as engine:
+        ask.send_many([("a", 1), ("a", 2)])
+        engine.advance(29)
+        assert ran == [("a", 2)]
+        engine.advance(1)
+        assert len(ran) == 2
+    assert f'it has no rate named "{hold}", so only this job waits; name "ask" or "api"' in caplog.text

@@ -113,3 +113,14 @@ def test_cpp_counts_costs_and_holds_its_limit(url_on):
         assert [(key["key"], key["cost"], key["waiting"]) for key in keys] == [("a", "tokens", 1), ("b", "tokens", 1)]
         assert "1,000 tokens in 1 h" in " ".join(command("limits", "--url", url).stdout.split())
     command("doctor", "--url", url)
+
+
+@pytest.mark.long("compiles a plugin")
+def test_cpp_holds_one_limit_by_its_name(url_on):
+    plugin, url = compiled(PLUGINS / "costly.cpp"), url_on("sqlite")
+    with leveret.App(url) as app, Worker(plugin, "--url", url, "--processes", "1"):
+        refused = app.send_task("chat", ["a", True])
+        until(lambda: refused.state() == "scheduled", "it waits for its retry")
+        held = app.send_task("chat", ["a", False])
+        app.send_task("chat", ["b", False]).result(PATIENCE)
+        until(lambda: held.state() == "parked", "the same tenant waits")
