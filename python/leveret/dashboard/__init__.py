@@ -57,8 +57,9 @@ def site(  # noqa: PLR0913 - each is named at the call
     children have over about 30,000 results or 32 MiB. It does the same for a job of a batch task, a job with one
     argument whose Python task it lacks, a plain JSON object, a job over 1 MiB, and a failed job whose arguments a retry
     has replaced. It hides errors in the overview; for a job with steps also in lists, and on its page if a child has
-    failed. It hides the key of a limit if that is an object or an array, if its parameter or header is hidden, or if
-    the limit has a name. It hides chosen ids where it has not read their jobs.
+    failed. It hides the key of a limit if that is an object or an array, if its parameter or header is hidden, if
+    the limit has a name, if the key is cut, or if the job with its oldest permit is not at hand or has a hidden value
+    that is in the key. It hides chosen ids where it has not read their jobs.
 
     Args:
         app: The app whose broker is shown.

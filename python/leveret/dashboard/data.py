@@ -165,11 +165,7 @@ class Data:
         return {LEARNED: learned_by(client, details.job.id, details.gate)}
 
     def _id_of(self, client: Client, id_: str) -> str:
-        def find(id_: str) -> Job | None:
-            found = look_up(client, id_).job
-            return found if found is None or isinstance(found, Job) else found.recorded
-
-        return self._hiding.id_of(shown_id(id_), find)
+        return self._hiding.id_of(shown_id(id_), partial(_whole_job, client))
 
     def _with_parameters(self, details: Details) -> dict[str, Any]:
         job = details.job if isinstance(details.job, Job) else details.job.recorded
@@ -215,18 +211,26 @@ class Data:
 
     def _limits(self, query: dict[str, str]) -> dict[str, Any]:
         names, key, waiting = [query["name"]] if "name" in query else [], query.get("key"), "waiting" in query
-        found, left_out = self._broker.search(
-            lambda client: find_limits(client, names=names, key=key, waiting=waiting, most=_KEYS, patience=_PATIENCE)
-        )
-        limits = [each.as_json() | {"key": self._hiding.key(each.info)} for each in found]
-        return {
-            "limits": [each for each in limits if key in {None, each["key"]}],  # a hidden key confirms no guess
-            "left_out": [left._asdict() for left in left_out],
-        }
+
+        def ask(client: Client) -> dict[str, Any]:
+            found, left_out = find_limits(client, names=names, key=key, waiting=waiting, most=_KEYS, patience=_PATIENCE)
+            find = partial(_whole_job, client, is_quick=True)
+            limits = [each.as_json() | {"key": self._hiding.key(each, find)} for each in found]
+            return {
+                "limits": [each for each in limits if key in {None, each["key"]}],  # a hidden key confirms no guess
+                "left_out": [left._asdict() for left in left_out],
+            }
+
+        return self._broker.search(ask)
 
     def _schedules(self, _query: dict[str, str]) -> dict[str, Any]:
         found = self._broker.ask(lambda _: self._broker.app.schedules.list())
         return {"schedules": [schedule_as_json(each) for each in found]}
+
+
+def _whole_job(client: Client, id_: str, *, is_quick: bool = False) -> Job | None:
+    found = look_up(client, id_, effort="quick" if is_quick else "normal").job
+    return found if found is None or isinstance(found, Job) else found.recorded
 
 
 def _job_of(query: dict[str, str], name: str) -> tuple[str, str | None]:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from leveret._admin.jobs import Job
-    from leveret._admin.limits import LimitInfo
+    from leveret._admin.limits import Key
     from leveret._tasks.registry import AnyApp
 
 HIDDEN = "(hidden)"
@@ -29,6 +29,8 @@ LEARNED = "learned by its steps"
 """A field of a job that is never shown: its `Learned`, or None if its handler had values that are not at hand."""
 _TYPE = re.compile(r"((?:[a-z_][a-z0-9_]*\.)*)((?:[\w<>]+\.<locals>\.)?[A-Z][A-Za-z0-9_]*|crashed)(?=:|$)")
 _OF_CHILD = re.compile(r"[\w.]*Job(Dead|Expired):")
+_CUT_KEY = re.compile(r"…\d+$")
+"""The end of a long key, which may have been cut within a hidden value."""
 _FAILURES = ("error", "errors", "attempts", "ended_error")
 """Fields of a job that have its errors."""
 _CONTENT = ("headers", "result", "progress")
@@ -114,16 +116,25 @@ class Hiding:
         """Return what a job waits for. Its name is left out if it may contain a hidden value."""
         return job.waits_for.partition(":")[0] if self._names else job.waits_for
 
-    def key(self, limit: LimitInfo) -> str | None:
-        """Return the key of a limit, unless it may be a hidden value, a part of one, or contain one."""
-        by, key, task = limit.by, limit.key, self.app.tasks.get(limit.name)
+    def key(self, limit: Key, find: Callable[[str], Job | None]) -> str | None:
+        """Return the key of a limit, unless it may be a hidden value, a part of one, or contain one.
+
+        The job with its oldest permit tells which values are hidden. Without such a job, any key may contain one.
+        """
+        by, key, task = limit.info.by, limit.info.key, self.app.tasks.get(limit.info.name)
         if not self._names or by is None or key is None:
             return key
         names = {by}
         if task is not None and batching_of(function := spec_of(task).function):  # it may be a field of the argument
             names.update(signature_of(function).parameters)
         is_hidden = not self._names.isdisjoint(map(str.casefold, names))
-        return HIDDEN if by == "*" or is_hidden or key.startswith(("{", "[")) else key
+        if by == "*" or is_hidden or key.startswith(("{", "[")) or _CUT_KEY.search(key) or not limit.permits:
+            return HIDDEN
+        job = find(limit.permits[0].job)
+        if job is None or not job.shows_all_values or (parameters := parameters_of(self.app.tasks, job)) is None:
+            return HIDDEN
+        fields = {"key": key, "arguments": job.arguments, "headers": job.headers, "parameters": parameters}
+        return key if self._job(fields)["key"] == key else HIDDEN
 
     def failures(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Join the rows of `History.failures` that differ only in hidden texts. The most frequent come first."""

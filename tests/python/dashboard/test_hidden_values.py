@@ -81,6 +81,25 @@ def test_the_key_of_a_limit_is_no_part_of_a_hidden_argument(app, tmp_path):
     check_hidden(app, tmp_path, jobs[1].id, hide=["logins"])
 
 
+@pytest.mark.parametrize("where", ["argument", "field", "header", "number"])
+@pytest.mark.parametrize(
+    "key", [SECRET + "-7", f"https://api.test/?key={SECRET}-7", "x" * 194 + SECRET + "-7"], ids=len
+)
+def test_the_key_of_a_limit_does_not_show_a_hidden_value_within_it(app, tmp_path, where, key):
+    @app.task(name="fetch", limit=leveret.at_most(1, per=3600, key="url"))
+    def fetch(url: str, token: str = "", login: Login | None = None) -> None: ...
+
+    token = SECRET + "-7"
+    arguments = (key, token if where == "argument" else "", Login("ann", token) if where == "field" else None)
+    if where == "number":
+        app.set_limit("fetch", 2, key=key)
+    else:
+        fetch.options(headers={"token": token} if where == "header" else {}).send_many([arguments] * 2)
+    fetch.send_many([("harmless", token)] * 2)
+    app.worker().run_until_idle(60)
+    assert {each["key"] for each in check_hidden(app, tmp_path)["/data/limits?"]["limits"]} == {"harmless", "(hidden)"}
+
+
 @pytest.mark.parametrize("text", ["{}", "{}: refused", "eyJhbGci.eyJzdWIi.{}"])
 def test_the_start_of_a_rejection_is_not_taken_for_a_type(app, tmp_path, text):
     @app.task
