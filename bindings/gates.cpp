@@ -45,6 +45,7 @@ nb::list read_gates(const client_handle& self, std::vector<std::string> names, s
   if (choice == "in_use") query.choice = core::gate_choice::in_use;
   if (choice == "waiting") query.choice = core::gate_choice::waiting;
   if (choice == "longest_wait") query.choice = core::gate_choice::longest_wait;
+  if (choice == "most_parked") query.choice = core::gate_choice::most_parked;
   nb::list out;
   for (const core::gate_info& g : without_gil(self, [&](core::client& c) { return c.read_gates(query); })) {
     nb::list held;

@@ -19,7 +19,11 @@ enum class gate_choice : std::uint8_t {
   waiting,  ///< a message waits for a permit, or for the end of its permit's rest
   /// Instead of a page, an entry for each limit with such messages. It has only `gate`, which is a
   /// `gates_named`, and `waiting_since`, which is that of the oldest message of all those gates. Lines are left out.
-  longest_wait
+  longest_wait,
+  /// Instead of a page, those with the most parked messages; among equal ones, those with the oldest. They are in this
+  /// order, and have only `gate`. The prefix must be a `limit_of_gate`. That earlier schema answers with none.
+  /// Lines are left out too.
+  most_parked
 };
 
 /// Asks for the gates with these names, for those of these jobs, or for a page of those whose names have a prefix.

@@ -144,6 +144,8 @@ def find_limits(  # noqa: PLR0913 - each is named at the call
 ) -> tuple[list[Key], list[LeftOut]]:
     """Return the keys that have jobs or a number that was set, and the limits that may have more.
 
+    The keys with the most parked jobs are chosen, and come first. Among equal ones, the longest wait decides.
+
     Args:
         client: The connection.
         names: Only limits with these names. Empty: all.
@@ -166,6 +168,8 @@ def find_limits(  # noqa: PLR0913 - each is named at the call
             if is_idle
             else _keys(client, limit, key, page, choice, in_lines)
         )
+        if key is None and not is_idle:
+            listed = _worst_first(client, limit, most + 1, listed, in_lines)
         for looked_at, each in enumerate(listed):
             fits = is_idle or each.info.waiting or (each.info.running and not waiting)
             if (room == 0) if fits else search.over:
@@ -176,7 +180,21 @@ def find_limits(  # noqa: PLR0913 - each is named at the call
                 found.append(each)
                 search.found()
                 room -= 1
-    return found, left_out
+    return sorted(found, key=lambda each: (-each.info.waiting, each.waiting_since or 0)), left_out
+
+
+def _worst_first(
+    client: Client, limit: str, count: int, others: Iterator[Key], in_lines: dict[str, Gate]
+) -> Iterator[Key]:
+    """Yield the `count` keys of a limit with the most parked jobs, and then the rest of `others`."""
+    worst = client.read_gates(prefix=limit, limit=count, choice="most_parked")
+    places = {gate.name: place for place, gate in enumerate(worst)}
+    gates = client.read_gates([*places], holders=_HOLDERS) if places else []
+    gates = [gate for page in _with_lines(client, limit, iter([gates]), in_lines) for gate in page]
+    gates.sort(key=lambda gate: (-gate.waiting - gate.planned, places.get(gate.name, count)))
+    first = {each.info.key: each for each in _with_numbers(client, gates[:count])}
+    yield from first.values()
+    yield from (each for each in others if each.info.key not in first)
 
 
 def limits_at(client: Client, name: str | None, kinds: Sequence[_core.GateKind] = _WITH_PERMITS) -> Iterator[str]:

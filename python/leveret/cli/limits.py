@@ -54,6 +54,7 @@ def command(
 
     `running` counts the jobs that run, or are about to; for a limit until the end, all that have begun. `oldest` is
     how long the oldest parked job has waited for the limit. A key appears while it has jobs, or a number that was set.
+    The keys with the most parked jobs come first.
     """
     if ctx.invoked_subcommand is not None:
         # Otherwise a filter or a URL in front of `release` would be ignored.

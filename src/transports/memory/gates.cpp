@@ -54,6 +54,22 @@ std::string blocker_of(const gates& all, const gate_info& line, unix_ms now) {
   return {};
 }
 
+std::vector<gate_info> most_parked(const gates& all, const gate_query& query, unix_ms now) {
+  using rank = std::pair<std::int64_t, std::uint64_t>;  // the negative count, and the oldest message
+  std::map<std::string, rank> ranks;
+  for (const auto& [number, p] : all.parked) {
+    if (!p.is_parked(now) || limit_of_gate(p.until.gate) != query.prefix || is_line(p.until.gate)) continue;
+    --ranks.try_emplace(p.until.gate, 0, number).first->second.first;
+  }
+  std::map<rank, std::string> in_order;
+  for (const auto& [name, its_rank] : ranks) in_order.emplace(its_rank, name);
+  std::vector<gate_info> found;
+  for (auto at = in_order.begin(); at != in_order.end() && found.size() < query.limit; ++at) {
+    found.emplace_back().gate = at->second;
+  }
+  return found;
+}
+
 gate_info info_of(const gates& all, const std::string& name, const gate& g, std::size_t holders, unix_ms now) {
   gate_info info = g.row().info();
   if (!g.waiting.empty()) info.waiting_since = time_of(all.parked.at(*g.waiting.begin()).place->second->msg.id);
@@ -88,6 +104,7 @@ void note_ends(connection& c, const result_chunk& chunk, unix_ms now, touched_qu
 std::vector<gate_info> read_gates(broker& b, const gate_query& query, unix_ms now) {
   gates& all = b.gated;
   remove_expired(all, now);
+  if (query.choice == gate_choice::most_parked) return most_parked(all, query, now);
   std::set<std::string> names(query.names.begin(), query.names.end());
   for (const std::string& job : query.jobs) {
     for (std::string& name : all_with(all.by_job, job)) names.insert(std::move(name));

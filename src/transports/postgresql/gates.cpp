@@ -174,6 +174,19 @@ std::vector<gate_info> read_gate_by_gate(session& db, gate_query query) {
   return wants_longest ? limits : gates;
 }
 
+void read_most_parked(requests& server, const gate_query& query, transport::reply<std::vector<gate_info>> then) {
+  const auto first = [query](session&) {
+    return statement{"v1_most_parked", {query.prefix, as_bigint(query.limit)}, statement::effect::reads, true};
+  };
+  const auto read = [](session&, const rows* found) {
+    std::vector<gate_info> gates;
+    if (found == nullptr) return gates;
+    for (const row& each : *found) gates.emplace_back().gate = each.text(0);
+    return gates;
+  };
+  server.share<std::vector<gate_info>>("read what jobs wait for", std::move(then), first, read);
+}
+
 }  // namespace
 
 void change_gates(requests& server, gate_changes changes, transport::reply<gate_answer> then) {
@@ -185,6 +198,7 @@ void change_gates(requests& server, gate_changes changes, transport::reply<gate_
 }
 
 void read_gates(requests& server, gate_query query, transport::reply<std::vector<gate_info>> then) {
+  if (query.choice == gate_choice::most_parked) return read_most_parked(server, query, std::move(then));
   const bool wants_longest = query.choice == gate_choice::longest_wait;
   const auto first = [query, wants_longest](session&) {
     if (wants_longest) return statement{"v1_longest_waits", {query.prefix}, statement::effect::reads, true};

@@ -208,7 +208,8 @@ def test_many_keys_are_read_in_pages_and_a_cut_list_says_so(app, ask, cli):
     found, left_out = find_limits(client, names=[], key=None, waiting=False, most=10, patience=60)
     assert [key.info.name for key in found] == ["ask"] * 10 + ["later"]
     assert left_out == [("ask", "limit", 10)]
-    assert sum(map(len, client.answers)) < 20
+    assert sum(map(len, client.answers)) < 30
+    assert found[0].info.key == "1199"
     assert "ask has more than these 100 keys" in cli("limits")
 
 

@@ -9,7 +9,7 @@ import uuid
 import leveret
 import pytest
 from leveret import at_most
-from leveret._admin.limits import longest_waits
+from leveret._admin.limits import find_limits, longest_waits
 from leveret._tasks.publishing import connection_of
 from support.compiled import compiled
 from support.paths import PLUGINS, ROOT
@@ -54,6 +54,15 @@ def test_all_views_blame_the_quota_and_raising_it_lets_signed_jobs_run(url, more
             assert chat.send("ä").result(PATIENCE) == "ä"
             app.set_limit("quota", 20, key="ä")
             assert list(jobs.results(PATIENCE)) == ["ä"] * 20
+
+
+def test_the_worst_key_is_that_with_most_jobs_in_lines(url):
+    with leveret.App(url) as app:
+        bulk = app.task(name="import", limit=[PLACES, QUOTA])(echo)
+        bulk.send_many((tenant,) for tenant, count in zip("abcde", (6, 6, 6, 12, 6), strict=True) for _ in range(count))
+        app.worker().run_until_idle(PATIENCE)
+        found, _ = find_limits(connection_of(app).client(), names=[], key=None, waiting=True, most=1, patience=PATIENCE)
+        assert [(key.info.name, key.info.key, key.info.waiting) for key in found] == [("quota", "d", 9)]
 
 
 def test_a_cpp_task_combines_limits_and_a_purge_leaves_no_permit(url):

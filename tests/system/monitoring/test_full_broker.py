@@ -204,12 +204,13 @@ def test_the_store_chooses_the_keys_and_finds_the_longest_wait(url_on, postgres,
             url = as_reader_of_an_earlier_schema(postgres, url)
         with leveret.App(url) as reader:
 
-            def listed(*, waiting):
-                found, _ = find_limits(client(reader), names=[], key=None, waiting=waiting, most=9, patience=HOUR)
+            def listed(*, waiting, most=9):
+                found, _ = find_limits(client(reader), names=[], key=None, waiting=waiting, most=most, patience=HOUR)
                 return [(each.info.name, each.info.key, each.info.running, each.info.waiting) for each in found]
 
-            assert listed(waiting=True) == [("rate", "b", 0, 1), ("rate", "z", 0, 3)]
-            assert listed(waiting=False) == [("flow", "a", 1, 0), ("flow", "b", 1, 0), *listed(waiting=True)]
+            assert listed(waiting=True) == [("rate", "z", 0, 3), ("rate", "b", 0, 1)]
+            assert listed(waiting=True, most=1)[0][1] == ("b" if kind == "earlier postgresql" else "z")
+            assert listed(waiting=False) == [*listed(waiting=True), ("flow", "a", 1, 0), ("flow", "b", 1, 0)]
             asked, waits = time.time(), longest_waits(client(reader))
             assert waits.keys() == {"flow", "rate"}
             assert waits["flow"] == 0
@@ -221,7 +222,7 @@ def as_reader_of_an_earlier_schema(postgres, url):
     role = f"reader_{schema_of(url)}"
     postgres.add_role(role, "secret")
     query(url, "SELECT leveret.allow(%s, 'reader')", role)
-    query(url, "DROP FUNCTION leveret.v1_limit_gates, leveret.v1_longest_waits")
+    query(url, "DROP FUNCTION leveret.v1_limit_gates, leveret.v1_longest_waits, leveret.v1_most_parked")
     return f"{postgres.url_of(role)}?schema={schema_of(url)}"
 
 

@@ -221,7 +221,7 @@ BEGIN
   FROM v1_gates(names, jobs, prefix, after, page, holders) g;
 END $$;
 
--- As v1_gates_with_oldest, for a gate_choice other than `longest_wait`. The first row of each gate also has the counts of
+-- As v1_gates_with_oldest, for a gate_choice up to `waiting`. The first row of each gate also has the counts of
 -- its holders, and the id of the first message whose permit begins later.
 CREATE OR REPLACE FUNCTION v1_limit_gates(
   names bytea[], jobs bytea[], prefix bytea, after bytea, page bigint, holders bigint, choice bigint)
@@ -262,6 +262,18 @@ BEGIN
     SELECT substr(gate, 1, position(decode('09', 'hex') IN gate)) AS name, min(msg) AS msg FROM delayed
     WHERE parked AND due + 0 > now AND position(prefix IN gate) = 1 AND NOT is_line(gate) GROUP BY 1) w
   ORDER BY 1;
+END $$;
+
+-- For gate_choice::most_parked.
+CREATE OR REPLACE FUNCTION v1_most_parked(prefix bytea, page bigint) RETURNS TABLE (name bytea)
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+  now bigint := now_ms();
+BEGIN
+  RETURN QUERY
+  SELECT gate FROM delayed
+  WHERE ticket <> '' AND gate >= prefix AND gate < prefix || decode('ff', 'hex') AND due + 0 > now
+  GROUP BY gate HAVING NOT is_line(gate) ORDER BY count(*) DESC, min(msg) LIMIT page;
 END $$;
 
 -- As gate_store::read_entries, with `room` for the bytes of a page. A last row without a key says that there is more.

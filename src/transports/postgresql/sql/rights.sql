@@ -10,6 +10,7 @@ DECLARE
                         v1_dead_by_id, v1_fetch, v1_records, v1_facts, v1_reports, v1_gates, v1_entries, v1_parked,
                         v1_job_stats, v1_find_message, v1_damage, v1_dead_that_fit, v1_gates_with_oldest,
                         v1_limit_gates, v1_longest_waits, v1_orders_keys, v1_place_at_gate, v1_blocked_by, missing_indexes,
+                        v1_most_parked,
                         as_text, as_json, as_number, as_time, lines_of, shown_id, main_queue, never_due, v1_without_record}';
   each regprocedure;
   own CONSTANT regprocedure[] := own_functions();  -- a query would call it for each function of each schema
@@ -60,6 +61,7 @@ BEGIN
                  ('v1_pass_on', 'v1_look'), ('v1_keep_report', 'v1_look'), ('v1_stay_alive', 'v1_look'),
                  ('v1_dead_that_fit', 'v1_dead'), ('v1_hand_over', 'v1_look'), ('v1_gates_with_oldest', 'v1_gates'),
                  ('v1_limit_gates', 'v1_gates'), ('v1_longest_waits', 'v1_gates'), ('v1_blocked_by', 'v1_gates'),
+                 ('v1_most_parked', 'v1_gates'),
                  ('v1_orders_keys', 'v1_hello'), ('v1_place_at_gate', 'v1_parked'),
                  ('v1_tell_in_transaction', 'v1_change_gates'), ('v1_counts_costs', 'v1_look'),
                  ('v1_replace_waiting', 'v1_cancel'), ('v1_full_round', 'v1_round')) like_it (added, earlier),

@@ -140,6 +140,9 @@ inline constexpr const char* kFirstPlannedId =
     "p.due < " LEVERET_NEVER " ORDER BY p.due, p.msg LIMIT 1";
 inline constexpr const char* kHasParked = "SELECT 1 FROM parked WHERE gate = ?1 AND due > ?2";
 inline constexpr const char* kParkedFrom = "SELECT gate, msg FROM parked WHERE gate >= ?1 AND +due > ?2 ORDER BY gate";
+inline constexpr const char* kMostParked =
+    "SELECT gate FROM parked WHERE gate >= ?1 AND gate < ?2 AND +due > ?3 GROUP BY gate "
+    "HAVING substr(gate, 1, length(?5)) <> ?5 ORDER BY count(*) DESC, min(msg) LIMIT ?4";
 inline constexpr const char* kMessageId = "SELECT id FROM body WHERE msg = ?1";
 inline constexpr const char* kWaitingAt =
     "SELECT msg, entries, from_key, to_key FROM parked WHERE gate = ?1 AND due = " LEVERET_NEVER

@@ -35,6 +35,18 @@ stored_wait wait_of(const rows& r, int first) {
   return {static_cast<std::uint64_t>(r.integer(first)), std::string(r.blob(first + 1)), std::string(r.blob(first + 2))};
 }
 
+/// `select` is kMostParked.
+std::vector<gate_info> most_parked(statement& select, const gate_query& query, unix_ms now) {
+  const std::string lines = line_gates(query.prefix);
+  const std::string behind = behind_limit(query.prefix);
+  const auto limit = static_cast<std::int64_t>(std::min<std::size_t>(query.limit, INT64_MAX));
+  std::vector<gate_info> found;
+  for (rows r = select.query(blob_view{query.prefix}, blob_view{behind}, now, limit, blob_view{lines}); r.next();) {
+    found.emplace_back().gate = r.blob(0);
+  }
+  return found;
+}
+
 }  // namespace
 
 parked_row gate_store::parked_of(const rows& r) {
@@ -125,6 +137,7 @@ std::vector<gate_info> gate_store::longest_waits(const std::string& prefix, unix
 std::vector<gate_info> gate_store::read(const gate_query& query, unix_ms now) {
   if (!exist()) return {};
   if (query.choice == gate_choice::longest_wait) return longest_waits(query.prefix, now);
+  if (query.choice == gate_choice::most_parked) return most_parked(prepared(sql::kMostParked), query, now);
   const auto is_chosen = [&](const gate_row& g) {
     if (query.choice == gate_choice::all || g.waiting > 0) return true;
     return g.held > 0 &&
