@@ -211,7 +211,7 @@ void park_cancel_and_purge(const std::string& url, unsigned seed) {
 TEST_F(postgresql_gates, many_connections_lose_no_permit_and_no_wake_up_and_never_deadlock) {
   constexpr unsigned kSenders = 4;
   one_.declare("jobs");
-  gate_changes start = parking(waiting("parents", {"ends all", kSenders * kTurns * kJobsOfATurn}));
+  gate_changes start = parking(waiting("parents", {"ends all", core::children_wait{kSenders * kTurns * kJobsOfATurn}}));
   start.kept = {{"ends all", "parent"}};
   change(one_, start);
   subscription parents(one_, "parents");
