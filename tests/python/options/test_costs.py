@@ -172,12 +172,12 @@ def test_a_hold_with_a_name_leaves_the_other_rates_alone(own, hold, go_on):
 
 
 @pytest.mark.parametrize("hold", ["apy", "places"])
-def test_a_hold_of_a_name_that_is_no_rate_of_the_task_warns_and_stops_no_other_job(hold, caplog):
+def test_a_hold_of_a_name_that_is_no_rate_of_the_task_warns_and_stops_no_other_job(hold, capfd):
     app, ask, ran = asking([TOKENS, SHARED, at_most(5, name="places")], [("a", 1)], hold=hold)
-    with Engine(app) as engine:
+    with Engine(app, log_level="warning") as engine:
         ask.send_many([("a", 1), ("a", 2)])
         engine.advance(29)
         assert ran == [("a", 2)]
         engine.advance(1)
         assert len(ran) == 2
-    assert f'it has no rate named "{hold}", so only this job waits; name "ask" or "api"' in caplog.text
+    assert f'it has no rate named "{hold}", so only this job waits; name "ask" or "api"' in capfd.readouterr().err
