@@ -1,4 +1,5 @@
 /// What people do to jobs, for Python: replay, drop, mark as done, cancel, purge, erase. And the search in records.
+#include <nanobind/stl/map.h>
 #include <nanobind/stl/optional.h>
 #include <nanobind/stl/pair.h>
 #include <nanobind/stl/string.h>
@@ -6,6 +7,7 @@
 
 #include <array>
 #include <cstdint>
+#include <map>
 #include <memory>
 #include <optional>
 #include <string>
@@ -15,7 +17,9 @@
 #include "bindings.hpp"
 #include "client_handle.hpp"
 #include "gil.hpp"
+#include "sending/canceller.hpp"
 #include "sending/client.hpp"
+#include "sending/early_ender.hpp"
 #include "sending/job_eraser.hpp"
 
 namespace leveret::bindings {
@@ -41,6 +45,13 @@ void init_ending(nb::module_& m, nb::class_<client_handle>& client) {
           "jobs", [](const progress_handle& self) { return self.shared->jobs.load(); },
           [](const progress_handle& self, std::uint64_t jobs) { self.shared->jobs = jobs; })
       .def("stop", [](const progress_handle& self) { self.shared->stopped = true; });
+  using times = std::map<std::string, core::unix_ms>;
+  nb::class_<core::canceller>(m, "Canceller", "A set of jobs that is being cancelled: see `src/sending/canceller.hpp`.")
+      .def(nb::init<bool, bool, times>(), nb::arg("terminate"), nb::arg("is_single"), nb::arg("since") = times())
+      .def_prop_ro("count", &core::canceller::count)
+      .def("ended", &core::canceller::ended)
+      .def("stop", &core::canceller::stop)
+      .def("unfinished", &core::canceller::unfinished);
   client
       .def(
           "replay",
@@ -112,10 +123,32 @@ void init_ending(nb::module_& m, nb::class_<client_handle>& client) {
           },
           nb::arg("queue"), nb::arg("progress") = nb::none(),
           "Removes waiting messages, and returns their number. `progress` counts their jobs.")
-      .def("cancel", blocking(&core::client::cancel), nb::arg("ids"), nb::arg("terminate") = false,
-           nb::arg("messages") = texts(),
-           "Cancels jobs. Returns for each whether it ended immediately, or its worker was asked to end it. `messages` "
-           "are the ids of the messages in which they were seen.")
+      .def(
+          "purge_parts",
+          [](const client_handle& self, const texts& queues, const progress_handle& progress) {
+            return without_gil(self,
+                               [&](core::client& c) { return core::early_ender(c).purge(queues, progress.shared); });
+          },
+          nb::arg("queues"), nb::arg("progress"), "As `purge`, for queues whose waiting jobs share limits and keys.")
+      .def(
+          "cancel",
+          [](const client_handle& self, const texts& ids, bool terminate, const texts& messages,
+             core::canceller* part_of) {
+            return without_gil(self, [&](core::client& c) {
+              if (part_of == nullptr) return c.cancel(ids, terminate, messages);
+              part_of->add(c, ids, messages);
+              return std::vector<bool>();
+            });
+          },
+          nb::arg("ids"), nb::arg("terminate") = false, nb::arg("messages") = texts(), nb::arg("part_of") = nb::none(),
+          "Cancels jobs. Returns for each whether it ended immediately, or its worker was asked to end it. `messages` "
+          "are the ids of the messages in which they were seen. With `part_of`, it only adds them there.")
+      .def(
+          "cancel_further",
+          [](const client_handle& self, core::canceller& whole, bool is_complete) {
+            return without_gil(self, [&](core::client& c) { return whole.step(c, is_complete); });
+          },
+          nb::arg("whole"), nb::arg("is_complete"), "Takes one step. Returns false if none was left.")
       .def("cancel_children", blocking(&core::client::cancel_children), nb::arg("parents"),
            nb::arg("terminate") = false, "Cancels the children of jobs, and theirs.")
       .def(

@@ -1,15 +1,18 @@
 /// The names of gates for Python. src/gates/names.hpp explains each function.
+#include <nanobind/stl/map.h>
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/string_view.h>
 
 #include <chrono>
 #include <cstdint>
+#include <map>
 #include <string>
 #include <string_view>
 
 #include "bindings.hpp"
 #include "client_handle.hpp"
 #include "gates/names.hpp"
+#include "gates/turns.hpp"
 
 namespace leveret::bindings {
 
@@ -60,6 +63,14 @@ void init_gate_names(nb::module_& m) {
         return core::limit_gates(task, {name, std::chrono::milliseconds(per_ms), until_end, by, cost});
       },
       nb::arg("task"), nb::arg("name"), nb::arg("per_ms"), nb::arg("until_end"), nb::arg("by"), nb::arg("cost"));
+  m.def(
+      "turn_of",
+      [](const std::map<std::string, std::string>& headers) {
+        core::message with_them;
+        for (const auto& [name, value] : headers) with_them.headers.push_back({name, value});
+        return core::turn_of(with_them);
+      },
+      nb::arg("headers"));
   m.def("gate_of_key", &core::gate_of_key, nb::arg("limit"), nb::arg("key"));
   m.def("limit_of_numbers", &core::limit_of_numbers, nb::arg("numbers"));
   m.def("read_limit_name", &core::read_limit_name, nb::arg("gate"));

@@ -54,9 +54,11 @@ void park_message(gate_transaction& t, const parked_message& one) {
   t.rows.parked.add(p);
 }
 
-std::optional<parked_row> let_out_cancelled(gate_transaction& t, const std::string& job, unix_ms time) {
+std::optional<parked_row> let_out_cancelled(gate_transaction& t, const std::string& job, unix_ms time,
+                                            bool awaits_turn) {
   std::optional<parked_row> last;
   for (const parked_row& p : t.rows.parked.of_job(job)) {
+    if (awaits_turn && is_turn_gate(p.until.gate)) continue;
     if (p.is_parked(t.now) && p.since <= time) t.let_out(last.emplace(p));
   }
   return last;

@@ -10,6 +10,8 @@ namespace leveret::core {
 
 void park_message(gate_transaction& t, const parked_message& one);
 /// Lets out a job that was cancelled at `time`. Returns its last row if it was parked.
-[[nodiscard]] std::optional<parked_row> let_out_cancelled(gate_transaction& t, const std::string& job, unix_ms time);
+/// With `awaits_turn`, a job that waits for its turn stays, because a worker may have to run its undo.
+[[nodiscard]] std::optional<parked_row> let_out_cancelled(gate_transaction& t, const std::string& job, unix_ms time,
+                                                          bool awaits_turn);
 
 }  // namespace leveret::core

@@ -215,8 +215,6 @@ class client {
   friend class early_ender;
   friend class job_eraser;
   friend class once_batch;
-  std::vector<bool> cancel_only(const std::vector<std::string>& job_ids, bool terminate,
-                                const std::vector<std::string>& message_ids = {});
 
   struct state;
   std::unique_ptr<state> state_;

@@ -1,33 +1,22 @@
 // The part of client.hpp that queries and changes queues and jobs at the broker: counts, dead jobs, pages of messages,
 // cancellations, reports of workers, facts, leaders.
-#include <chrono>
 #include <cstddef>
 #include <cstdint>
 #include <memory>
 #include <optional>
-#include <stdexcept>
 #include <string>
 #include <string_view>
-#include <thread>
 #include <utility>
 #include <vector>
 
-#include "codec/codec.hpp"
 #include "codec/id_since.hpp"
-#include "message/ids.hpp"
 #include "message/queue_names.hpp"
+#include "sending/canceller.hpp"
 #include "sending/client.hpp"
 #include "sending/client_state.hpp"
 #include "sending/early_ender.hpp"
 
 namespace leveret::core {
-
-namespace {
-
-/// Cancellations and `id_since` have times in milliseconds. After this call, times are later than all before it.
-void wait_for_next_millisecond() { std::this_thread::sleep_for(std::chrono::milliseconds(1)); }
-
-}  // namespace
 
 void client::declare(const std::string& queue) {
   state_->check_open();
@@ -58,7 +47,7 @@ browse_page client::find_dead(const std::string& queue, const std::vector<std::s
 
 std::uint64_t client::purge(const std::string& queue, const shared_progress& progress) {
   const abilities can = get_abilities();
-  if (!is_dead_queue(queue)) return early_ender(*this).purge(queue, progress);
+  if (!is_dead_queue(queue)) return early_ender(*this).purge({queue}, progress);
   if (can.keeps_records || can.keeps_gates) return drop_dead(std::string(without_dead(queue)), {}, true, {}, progress);
   return state_->wait_for<std::uint64_t>([&](transport& t, const auto& then) { t.purge(queue, then); });
 }
@@ -108,34 +97,21 @@ unix_ms client::state::time_for_chosen(const std::vector<std::string>& chosen) {
 
 std::vector<bool> client::cancel(const std::vector<std::string>& job_ids, bool terminate,
                                  const std::vector<std::string>& message_ids) {
-  std::vector<bool> ended = cancel_only(job_ids, terminate, message_ids);
-  if (get_abilities().keeps_gates && !job_ids.empty()) cancel_children(job_ids, terminate);
+  canceller all(terminate, job_ids.size() == 1);
+  all.add(*this, job_ids, message_ids);
+  while (all.step(*this, true)) {
+  }
+  std::vector<bool> ended;
+  ended.reserve(job_ids.size());
+  for (const std::string& id : job_ids) ended.push_back(all.ended().at(id));
   return ended;
 }
 
-std::vector<bool> client::cancel_only(const std::vector<std::string>& job_ids, bool terminate,
-                                      const std::vector<std::string>& message_ids) {
-  std::vector<cancellation> jobs;
-  jobs.reserve(job_ids.size());
-  std::vector<std::string> chosen;
-  for (const std::string& id : job_ids) {
-    cancellation job;
-    job.id = id;
-    job.terminate = terminate;
-    std::string_view root;
-    if (!split_job_id(id, root, job.line)) {
-      throw std::invalid_argument("cannot cancel \"" + id + "\": that is not a job id (<message id>/<line>)");
-    }
-    job.message_id = root;
-    if (!is_unique_id(root)) chosen.emplace_back(root);
-    append_cancelled_result(job.result, job.line);
-    jobs.push_back(std::move(job));
+void client::cancel_children(const std::vector<std::string>& parents, bool terminate) {
+  canceller all(terminate, false);
+  all.add_children_of(*this, parents);
+  while (all.step(*this, true)) {
   }
-  const unix_ms now = state_->time_for_chosen(chosen);
-  for (cancellation& job : jobs) job.not_before = now;
-  std::vector<bool> ended = early_ender(*this).cancel(jobs, message_ids);
-  if (!chosen.empty()) wait_for_next_millisecond();
-  return ended;
 }
 
 bool client::end_delay(const std::string& queue, const std::string& message_id) {

@@ -1,9 +1,7 @@
 // The part of client.hpp that reads and changes gates.
 #include <algorithm>
-#include <map>
 #include <string>
 #include <thread>
-#include <unordered_set>
 #include <utility>
 #include <vector>
 
@@ -14,7 +12,6 @@
 namespace leveret::core {
 namespace {
 
-constexpr std::size_t kChildrenAtOnce = 1000;
 constexpr std::size_t kTimeDigits = 15;
 
 parts::gate_store& gates_of(transport& t, const char* doing) {
@@ -33,20 +30,6 @@ auto through_outage(client::clock::time_point deadline, const Call& call) {
     }
     std::this_thread::sleep_for(std::chrono::milliseconds(100));
   }
-}
-
-/// The gates of those groups that have unfinished or failed children, of the last job with each id, unless it has
-/// returned.
-std::vector<std::string> open_groups(const std::vector<gate_info>& gates, bool with_undos) {
-  const std::map<std::string, job_gates> last = last_gates(gates);
-  std::vector<std::string> open;
-  for (const gate_info& each : gates) {
-    const auto of_job = last.find(each.job);
-    if (of_job == last.end() || of_job->second.steps != each.owner || of_job->second.has_returned) continue;
-    if (of_job->second.undoes && !with_undos) continue;
-    if (each.entries - each.failed < each.children) open.push_back(each.gate);
-  }
-  return open;
 }
 
 }  // namespace
@@ -88,49 +71,6 @@ void client::tell(const std::string& job_id, const std::string& name, std::strin
   }
   // So that a job that gets the id next, from any program, does not take the value for its own.
   if (!is_unique_id(root)) std::this_thread::sleep_for(std::chrono::milliseconds(1));
-}
-
-// A job that has been cancelled cannot start more children, so none is missed.
-void client::cancel_children(const std::vector<std::string>& parents, bool terminate) {
-  std::vector<std::string> groups = open_groups(read_gates({{}, parents}), terminate);
-  std::vector<std::string> children;
-  const auto cancel_unfinished = [&](const std::string& ends) {
-    // A failed child may have been replayed, or have children that go on. But a chosen id may belong to another job.
-    std::unordered_set<std::string> finished;
-    for (entry_query query{ends, children}; !query.keys.empty();) {
-      const entry_page page = read_entries(query);
-      for (const gate_entry& end : page.entries) {
-        if (!end.failed || !is_unique_id(std::string_view(end.key).substr(0, end.key.rfind('/'))))
-          finished.insert(end.key);
-      }
-      if (!page.more) break;
-      query.keys.erase(query.keys.begin(),
-                       std::find(query.keys.begin(), query.keys.end(), page.entries.back().key) + 1);
-    }
-    const auto has_finished = [&finished](const std::string& id) { return finished.count(id) != 0; };
-    children.erase(std::remove_if(children.begin(), children.end(), has_finished), children.end());
-    if (children.empty()) return;
-    static_cast<void>(cancel_only(children, terminate));
-    for (std::string& gate : open_groups(read_gates({{}, children}), terminate)) groups.push_back(std::move(gate));
-    children.clear();
-  };
-  while (!groups.empty()) {
-    const std::string ends = std::move(groups.back());
-    groups.pop_back();
-    for (entry_query query{sent_gate(group_of_gate(ends))};;) {
-      const entry_page page = read_entries(query);
-      for (const gate_entry& entry : page.entries) {
-        const sent_children sent = read_sent(entry.value).value_or(sent_children{});
-        for (std::uint32_t line = 1; line <= sent.jobs; ++line) {
-          children.push_back(make_job_id(sent.root, line));
-          if (children.size() == kChildrenAtOnce) cancel_unfinished(ends);
-        }
-      }
-      if (!page.more) break;
-      query.from = page.entries.back().key + '\0';
-    }
-    cancel_unfinished(ends);
-  }
 }
 
 }  // namespace leveret::core

@@ -1,8 +1,14 @@
 #include "sending/early_ender.hpp"
 
 #include <algorithm>
-#include <iterator>
+#include <chrono>
 #include <map>
+#include <optional>
+#include <set>
+#include <stdexcept>
+#include <string_view>
+#include <thread>
+#include <tuple>
 #include <utility>
 
 #include "codec/caught.hpp"
@@ -16,12 +22,14 @@
 #include "transports/consuming_purge.hpp"
 #include "transports/replayed.hpp"
 #include "transports/signing.hpp"
+#include "transports/stored_jobs.hpp"
 
 namespace leveret::core {
 namespace {
 
 constexpr std::size_t kNamedAtOnce = 200;
 constexpr std::size_t kPurgedAtOnce = 1000;
+constexpr std::size_t kPurgedBytesAtOnce = std::size_t{8} << 20;
 /// Then workers learn of the jobs that are left, and end them.
 constexpr int kTriesToTakeOut = 5;
 /// How long before its children a group may have got its id, for `end_lost_children` to find it.
@@ -30,7 +38,29 @@ constexpr unix_ms kGroupBeforeChild = 600'000;
 /// The start of the ids that are made in this millisecond.
 std::string ids_of_time(unix_ms time) { return make_message_id(time, system_random()).substr(0, 13); }
 
+/// Returns false if the queue is missing, or this role or schema cannot end its jobs one by one.
+template <class Call>
+bool if_readable(const Call& call) {
+  try {
+    call();
+    return true;
+  } catch (const error& e) {
+    if (e.code() != errc::not_found && e.code() != errc::refused && e.code() != errc::unsupported) throw;
+    return false;
+  }
+}
+
 }  // namespace
+
+standing standing_of(const browsed_message& found) {
+  const message& m = found.msg;
+  if (is_turn_gate(found.until.gate) || m.find_header(kHeaderJoins) != nullptr) return {standing::kInLine, m.id};
+  std::vector<std::string> held = permits_of(m).value_or(permits{}).gates;
+  held.erase(std::remove(held.begin(), held.end(), found.until.gate), held.end());
+  if (held.empty()) return {standing::kFree};
+  const std::size_t rank = has_permits(found.until.gate) ? standing::kInLine + held.size() : standing::kHolder;
+  return {rank, m.id};
+}
 
 std::vector<bool> early_ender::make(std::vector<early_end> ends) {
   if (ends.empty()) return {};
@@ -80,10 +110,10 @@ bool early_ender::try_to_take_out(const message_search& search) {
   std::vector<early_end> ends;
   std::vector<std::vector<std::string>> ids;
   auto of_message = lines.begin();
-  bool has_holder = false;
   for (const browsed_message& each : found.messages) {
     const message& m = each.msg;
     std::vector<waiting_job>& jobs = *of_message++;
+    const standing stands = standing_of(each);
     std::vector<std::string> own;
     bool may_change = each.state != message_state::running;
     for (waiting_job& job : jobs) {
@@ -91,8 +121,12 @@ bool early_ender::try_to_take_out(const message_search& search) {
       if (job.ends && !is_unique_id(job.message_id)) {
         // A worker drops an earlier job with the id. It would release the key of the one that has the id now.
         const auto earlier = cancelled.find(job.id);
-        job.ends = !search.jobs.empty() && id_since(job.text) <= time_ &&
+        job.ends = !search.jobs.empty() && id_since(job.text) <= wanted_.at(job.id) &&
                    (earlier == cancelled.end() || earlier->second < cancellable_since(job.text));
+      }
+      if (job.ends && spares_ && stands.rank != standing::kFree) {
+        job.ends = false;
+        spared_[job.id] = stands;
       }
       if (const auto since = catching.find(job.id);
           job.ends && since != catching.end() && since->second == first_since(job.id, job.text)) {
@@ -105,15 +139,6 @@ bool early_ender::try_to_take_out(const message_search& search) {
       may_change = may_change && (job.ends || job.may_move());
     }
     if (own.empty()) continue;
-    const bool may_wait = spares_holders_ && wanted_.size() > 1;
-    if (may_wait && is_strict_queue(m.queue)) {
-      in_order_[own.front()] = {m.id, is_turn_gate(each.until.gate)};
-      continue;
-    }
-    if (may_wait && permits_of(m) && kind_of_gate(each.until.gate) != gate_kind::limit) {
-      if (!std::exchange(has_holder, true)) with_holders_.push_back(search);
-      continue;
-    }
     const bool needs_key = own.size() < jobs.size() || m.find_header(kHeaderEnded) != nullptr;
     if (!may_change || (needs_key && !can_.signs && m.find_header(kHeaderSignature) != nullptr)) {
       seen_.insert(own.begin(), own.end());
@@ -134,18 +159,43 @@ void early_ender::take_out(const message_search& search) {
   for (int tries = 1; !try_to_take_out(search) && tries < kTriesToTakeOut;) ++tries;
 }
 
-void early_ender::take_out_last_first(const std::vector<cancellation>& jobs) {
-  message_search search;
-  for (const bool waits : {true, false}) {
-    for (auto job = jobs.rbegin(); job != jobs.rend(); ++job) {
-      const auto found = in_order_.find(job->id);
-      if (found == in_order_.end() || found->second.second != waits) continue;
-      search.jobs.push_back(job->id);
-      search.message_ids.push_back(found->second.first);
-      if (search.jobs.size() == kNamedAtOnce) take_out(std::exchange(search, {}));
-    }
+std::vector<std::string> early_ender::unseen() const {
+  std::vector<std::string> ids;
+  for (const auto& job : wanted_) {
+    if (ended_.count(job.first) + seen_.count(job.first) + spared_.count(job.first) == 0) ids.push_back(job.first);
   }
-  if (!search.jobs.empty()) take_out(search);
+  return ids;
+}
+
+void early_ender::take_out_all(const cancel_step& how) {
+  const std::set<std::string> named(how.message_ids.begin(), how.message_ids.end());
+  if (how.is_together && !named.empty()) take_out({unseen(), {named.begin(), named.end()}});
+  for (auto next = named.begin(); !how.is_together && next != named.end();) {
+    message_search search;
+    while (next != named.end() && search.message_ids.size() < kNamedAtOnce) search.message_ids.push_back(*next++);
+    take_out(search);
+  }
+  in_parts(unseen(), [this](const job_places& part) {
+    take_out({job_ids_of(part), likely_messages(part, client_.state_->stored_chunks(chunk_ids_of(part)))});
+  });
+  if (const std::vector<std::string> ids = unseen(); !ids.empty() && how.spares_unseen()) {
+    for (const std::string& id : ids) spared_[id] = {};
+  }
+}
+
+// Their cancellations would not concern the later jobs, but would free their ids.
+std::unordered_set<std::string> early_ender::given_away(const std::vector<cancellation>& jobs) {
+  std::vector<std::string> chosen;
+  for (const cancellation& job : jobs) {
+    if (job.is_exact && ended_.count(job.id) == 0) chosen.push_back(job.message_id);
+  }
+  std::unordered_set<std::string> ids;
+  for (result_chunk& note : client_.state_->stored_chunks(chosen)) {
+    const auto job = wanted_.find(make_job_id(note.id, 1));
+    if (job != wanted_.end() && take_mark(note) > job->second && !replayed_in(note.data).empty())
+      ids.insert(job->first);
+  }
+  return ids;
 }
 
 // A job that was not seen waiting may store its first step and be parked before its cancellation is stored. Then only
@@ -153,7 +203,9 @@ void early_ender::take_out_last_first(const std::vector<cancellation>& jobs) {
 std::vector<cancellation> early_ender::for_workers(const std::vector<cancellation>& jobs, bool has_looked) {
   std::vector<cancellation> others;
   std::vector<std::string> ids;
+  const std::unordered_set<std::string> of_others = given_away(jobs);
   for (const cancellation& job : jobs) {
+    if (spared_.count(job.id) + of_others.count(job.id) != 0) continue;
     if (ended_.count(job.id) != 0 && seen_.count(job.id) == 0) continue;
     others.push_back(job);
     ids.push_back(job.id);
@@ -174,35 +226,41 @@ std::vector<cancellation> early_ender::for_workers(const std::vector<cancellatio
   return others;
 }
 
-std::vector<bool> early_ender::cancel(const std::vector<cancellation>& jobs,
-                                      const std::vector<std::string>& message_ids) {
-  if (jobs.empty()) return {};
-  client::state& s = *client_.state_;
-  time_ = jobs.front().not_before;
-  terminates_ = jobs.front().terminate;
-  bool has_looked = can_.keeps_gates;
-  for (const cancellation& job : jobs) wanted_.insert(job.id);
-  const auto unseen = [this] {
-    std::vector<std::string> ids;
-    const auto is_unseen = [this](const std::string& id) {
-      return ended_.count(id) + seen_.count(id) + in_order_.count(id) == 0;
-    };
-    std::copy_if(wanted_.begin(), wanted_.end(), std::back_inserter(ids), is_unseen);
-    return ids;
-  };
-  try {
-    const std::set<std::string> named(message_ids.begin(), message_ids.end());
-    for (auto next = named.begin(); can_.keeps_gates && next != named.end();) {
-      message_search search;
-      while (next != named.end() && search.message_ids.size() < kNamedAtOnce) search.message_ids.push_back(*next++);
-      take_out(search);
+std::vector<cancellation> early_ender::cancellations_of(const std::vector<job_to_cancel>& wanted) {
+  std::vector<cancellation> jobs;
+  jobs.reserve(wanted.size());
+  std::vector<std::string> chosen;
+  for (const job_to_cancel& each : wanted) {
+    cancellation& job = jobs.emplace_back();
+    job.id = each.id;
+    job.terminate = terminates_;
+    job.not_before = each.since;
+    job.is_exact = each.since != 0;
+    std::string_view root;
+    if (!split_job_id(each.id, root, job.line)) {
+      throw std::invalid_argument("cannot cancel \"" + each.id + "\": that is not a job id (<message id>/<line>)");
     }
-    in_parts(can_.keeps_gates ? unseen() : std::vector<std::string>(), [&](const job_places& part) {
-      take_out({job_ids_of(part), likely_messages(part, s.stored_chunks(chunk_ids_of(part)))});
-    });
-    spares_holders_ = false;
-    take_out_last_first(jobs);
-    for (const message_search& search : with_holders_) take_out(search);
+    job.message_id = root;
+    if (!is_unique_id(root)) chosen.emplace_back(root);
+    append_cancelled_result(job.result, job.line);
+  }
+  const unix_ms now = client_.state_->time_for_chosen(chosen);
+  for (cancellation& job : jobs) {
+    if (!job.is_exact) job.not_before = now;
+  }
+  return jobs;
+}
+
+std::vector<bool> early_ender::cancel(const std::vector<job_to_cancel>& wanted, const cancel_step& how) {
+  if (wanted.empty()) return {};
+  client::state& s = *client_.state_;
+  terminates_ = how.terminate;
+  spares_ = !how.is_together;
+  const std::vector<cancellation> jobs = cancellations_of(wanted);
+  for (const cancellation& job : jobs) wanted_[job.id] = job.not_before;
+  bool has_looked = can_.keeps_gates;
+  try {
+    if (can_.keeps_gates) take_out_all(how);
   } catch (const unsupported&) {  // an old schema of PostgreSQL; workers end the jobs
     has_looked = false;
   }
@@ -217,6 +275,10 @@ std::vector<bool> early_ender::cancel(const std::vector<cancellation>& jobs,
     for (const message& m : to_wake_) static_cast<void>(client_.end_delay(m.queue, m.id));
     if (can_.is_database && can_.keeps_gates)
       in_parts(unseen(), [this](const job_places& part) { end_lost_children(part); });
+  }
+  // Cancellations and `id_since` have times in milliseconds, and the next job with such an id must have a later one.
+  if (!std::all_of(jobs.begin(), jobs.end(), [](const cancellation& job) { return is_unique_id(job.message_id); })) {
+    std::this_thread::sleep_for(std::chrono::milliseconds(1));
   }
   std::vector<bool> ended;
   ended.reserve(jobs.size());
@@ -281,87 +343,125 @@ void early_ender::end_lost_children(const job_places& jobs) {
   }
 }
 
-std::uint64_t early_ender::purge_last_first(const std::string& queue, std::uint64_t parked, action_progress& progress) {
-  std::vector<browse_query> pages{{queue, message_state::parked, {}, {}, kPurgedAtOnce, false, true}};
-  for (std::uint64_t seen = 0; !progress.stopped;) {
-    const message_page page = client_.browse(pages.back());
-    seen += page.entries.size();
-    if (!page.more || seen >= parked) break;
-    pages.push_back(pages.back());
-    pages.back().cursor = page.entries.back().cursor;
-  }
-  std::uint64_t removed = 0;
-  const unix_ms listed = client_.state_->events.wall();
-  for (; !pages.empty() && !progress.stopped; pages.pop_back()) {
-    std::vector<early_end> ends;
-    for (const browsed_message& each : client_.browse(pages.back()).entries) {
-      if (is_turn_gate(each.until.gate) && time_of(each.msg.id) <= listed) ends.push_back(end_purged(each.msg, listed));
-    }
-    const std::vector<bool> made = make(std::move(ends));
-    const auto count = static_cast<std::uint64_t>(std::count(made.begin(), made.end(), true));
-    removed += count;
-    progress.jobs += count;
-  }
-  return removed;
-}
-
-std::uint64_t early_ender::purge_listed(const std::string& queue, std::uint64_t waiting, action_progress& progress) {
-  client::state& s = *client_.state_;
-  const unix_ms began = s.events.wall();
-  std::uint64_t removed = is_strict_queue(queue) ? purge_last_first(queue, waiting, progress) : 0;
-  // Parked messages first, because the permits of the others would let them out. Messages move, so it looks again.
-  for (std::uint64_t before = UINT64_MAX; removed != before;) {
-    before = removed;
-    for (const message_state state : {message_state::parked, message_state::delayed, message_state::ready}) {
-      browse_query query{queue, state, {}, {}, kPurgedAtOnce, false, true};
-      for (bool more = true; more && !progress.stopped;) {
-        const message_page page = client_.browse(query);
-        std::vector<early_end> ends;
-        std::vector<std::size_t> jobs;
-        for (const browsed_message& each : page.entries) {
-          query.cursor = each.cursor;
-          if (removed + ends.size() < waiting || time_of(each.msg.id) <= began) {
-            ends.push_back(end_purged(each.msg, s.events.wall()));
-            jobs.push_back(each.msg.jobs != 0 ? each.msg.jobs : jobs_of(each.msg).size());
-          }
+void early_ender::purge_listed(purged_queue& queue, std::vector<waiter>* waiters, action_progress& progress) {
+  const std::uint64_t waiting = queue.before.ready + queue.before.delayed.value_or(0) + queue.before.parked.value_or(0);
+  std::uint64_t spared = 0;
+  // In the order in which messages move. On PostgreSQL, a strict one may be delayed before it is parked.
+  std::vector states{message_state::parked, message_state::delayed, message_state::ready};
+  if (waiters != nullptr && is_strict_queue(queue.name)) std::swap(states[0], states[1]);
+  for (const message_state state : states) {
+    browse_query query{queue.name, state, {}, {}, kPurgedAtOnce, false, true};
+    for (bool more = true; more && !progress.stopped;) {
+      const message_page page = client_.browse(query);
+      std::vector<early_end> ends;
+      std::vector<std::size_t> jobs;
+      bool has_old = false;
+      for (const browsed_message& each : page.entries) {
+        query.cursor = each.cursor;
+        if (queue.removed + spared + ends.size() >= waiting && time_of(each.msg.id) > purge_began_) continue;
+        has_old = true;
+        if (const std::size_t rank = standing_of(each).rank; waiters != nullptr && rank != standing::kFree) {
+          ++spared;
+          if (rank == standing::kHolder) continue;
+          // The cursor of such a message ends with its number in the store.
+          const std::int64_t place = std::stoll(each.cursor.substr(each.cursor.rfind('/') + 1));
+          waiters->push_back({rank, place, each.msg.id, each.msg.data.size()});
+          continue;
         }
-        more = page.more && (!ends.empty() || state != message_state::ready);
-        const std::vector<bool> made = make(std::move(ends));
-        for (std::size_t i = 0; i < made.size(); ++i) {
-          if (!made[i]) continue;
-          ++removed;
-          progress.jobs += jobs[i];
-        }
+        ends.push_back(end_purged(each.msg, client_.state_->events.wall()));
+        jobs.push_back(each.msg.jobs != 0 ? each.msg.jobs : jobs_of(each.msg).size());
+      }
+      more = page.more && (has_old || state != message_state::ready);
+      const std::vector<bool> made = make(std::move(ends));
+      for (std::size_t i = 0; i < made.size(); ++i) {
+        if (!made[i]) continue;
+        ++queue.removed;
+        progress.jobs += jobs[i];
       }
     }
   }
-  return removed;
 }
 
-std::uint64_t early_ender::purge(const std::string& queue, const shared_progress& progress) {
+void early_ender::purge_waiters(std::vector<waiter> waiters, std::vector<purged_queue>& queues,
+                                action_progress& progress) {
+  std::sort(waiters.begin(), waiters.end(),
+            [](const waiter& a, const waiter& b) { return std::tie(a.rank, b.place) < std::tie(b.rank, a.place); });
+  for (auto next = waiters.begin(); next != waiters.end() && !progress.stopped;) {
+    std::set<std::string> ids;
+    for (std::size_t bytes = 0; next != waiters.end() && ids.size() < kPurgedAtOnce && bytes < kPurgedBytesAtOnce;
+         ++next) {
+      ids.insert(next->message);
+      bytes += next->bytes;
+    }
+    std::vector<early_end> ends;
+    std::vector<purged_queue*> from;
+    const found_messages found = client_.find_message({{}, {ids.begin(), ids.end()}});
+    for (const browsed_message& each : found.messages) {
+      const auto has_it = [&each](const purged_queue& queue) { return queue.name == each.msg.queue; };
+      const auto queue = std::find_if(queues.begin(), queues.end(), has_it);
+      if (queue == queues.end()) continue;
+      ends.push_back(end_purged(each.msg, client_.state_->events.wall()));
+      from.push_back(&*queue);
+    }
+    const std::vector<bool> made = make(std::move(ends));
+    for (std::size_t i = 0; i < made.size(); ++i) {
+      if (!made[i]) continue;
+      ++from[i]->removed;
+      ++progress.jobs;
+    }
+  }
+}
+
+void early_ender::purge_rest(purged_queue& queue, const shared_progress& progress) {
   client::state& s = *client_.state_;
   const auto purge_silently = [&] {
-    const auto unread = s.wait_for<std::uint64_t>([&](transport& t, const auto& then) { t.purge(queue, then); });
+    const auto unread = s.wait_for<std::uint64_t>([&](transport& t, const auto& then) { t.purge(queue.name, then); });
     progress->jobs += unread;
-    return unread;
+    queue.removed += unread;
   };
-  std::uint64_t removed = 0;
-  try {
-    if (can_.has_transactions) client_.check_access(queue);  // a role that may only send may still end waiting jobs
-    const queue_stats before = client_.stats(queue).at(0);
-    if (can_.keeps_gates)
-      removed = purge_listed(queue, before.ready + before.delayed.value_or(0) + before.parked.value_or(0), *progress);
-    if (can_.is_database || progress->stopped) return removed;
+  const auto purge_read = [&] {
+    for (std::uint64_t before = UINT64_MAX; can_.keeps_gates && queue.removed != before;) {  // messages move
+      before = queue.removed;
+      purge_listed(queue, nullptr, *progress);
+    }
+    if (can_.is_database || progress->stopped) return;
     // Only one consumer gets the messages of an ordered queue.
-    if (is_ordered(queue) && before.consumers.value_or(0) > 0) return removed + purge_silently();
-    return removed + s.wait_for<std::uint64_t>([&](transport& t, const auto& then) {
-      purge_by_consuming(t, s.events, queue, then, progress);
+    if (is_ordered(queue.name) && queue.before.consumers.value_or(0) > 0) return purge_silently();
+    try {
+      queue.removed += s.wait_for<std::uint64_t>(
+          [&](transport& t, const auto& then) { purge_by_consuming(t, s.events, queue.name, then, progress); });
+    } catch (const error& e) {
+      if (e.code() != errc::not_found || queue.removed == 0) throw;  // otherwise only the store has the queue
+    }
+  };
+  if (!queue.is_readable || !if_readable(purge_read)) purge_silently();  // or its error, which names the purge
+}
+
+std::uint64_t early_ender::purge(const std::vector<std::string>& queues, const shared_progress& progress) {
+  std::vector<purged_queue> parts;
+  for (const std::string& name : queues) {
+    purged_queue& part = parts.emplace_back(purged_queue{name, {}});
+    part.is_readable = if_readable([&] {
+      if (can_.has_transactions) client_.check_access(name);  // a role that may only send may still end waiting jobs
+      part.before = client_.stats(name).at(0);
     });
-  } catch (const error& e) {
-    if (e.code() == errc::not_found && removed > 0) return removed;  // only the store has the queue
-    if (e.code() != errc::not_found && e.code() != errc::refused && e.code() != errc::unsupported) throw;
   }
-  return removed + purge_silently();  // or its error, which names the purge
+  purge_began_ = client_.state_->events.wall();
+  std::vector<waiter> waiters;
+  for (purged_queue& part : parts) {
+    if (part.is_readable && can_.keeps_gates) if_readable([&] { purge_listed(part, &waiters, *progress); });
+  }
+  if_readable([&] { purge_waiters(std::move(waiters), parts, *progress); });
+  std::uint64_t removed = 0;
+  for (purged_queue& part : parts) {
+    try {
+      if (!progress->stopped) purge_rest(part, progress);
+    } catch (const error& e) {
+      if (e.code() != errc::not_found || parts.size() == 1) throw;
+    }
+    removed += part.removed;
+  }
+  return removed;
 }
 
 }  // namespace leveret::core

@@ -34,6 +34,9 @@ struct dead_members {
 /// A job of `m` that dies now. Its record gets what a replay needs from the message, except the job's claim.
 [[nodiscard]] dead_job dead_job_of(const message& m, std::string id, std::string record, unix_ms now);
 
+/// PostgreSQL has this header in a message that `asks_for_turn` and is not parked yet: see its turns.sql.
+inline constexpr const char* kHeaderJoins = "x-leveret-joins";
+
 /// How a store parks a message that `asks_for_turn`.
 [[nodiscard]] parked_message waiting_for_turn(const message& m);
 

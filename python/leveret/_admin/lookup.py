@@ -16,6 +16,8 @@ from leveret._admin.result_cap import with_drops
 from leveret._admin.steps import parent_of, steps_gate
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import is_made, shown_id
+from leveret._core import ActionProgress
+from leveret._jobs.cancelling import cancel_pages
 from leveret._jobs.ended_errors import EndedError, ended_errors
 from leveret._jobs.last_start import last_start
 from leveret._jobs.states import FINAL, FINISHED, UNFINISHED
@@ -188,7 +190,9 @@ def final_state(client: Client, id_: str) -> str | None:
     return state if state in FINISHED else None
 
 
-def cancel(client: Client, ids: Iterable[str], *, terminate: bool = False) -> list[bool]:
+def cancel(
+    client: Client, ids: Iterable[str], *, terminate: bool = False, progress: ActionProgress | None = None
+) -> list[bool]:
     """Cancel jobs. Return for each whether it ended immediately; otherwise its worker was asked to stop it.
 
     Raises:
@@ -196,12 +200,15 @@ def cancel(client: Client, ids: Iterable[str], *, terminate: bool = False) -> li
     """
     jobs = [_cancellable(client, id_) for id_ in ids]
     ended: dict[str, bool] = {}
+    progress = progress or ActionProgress()
     for depth, some in enumerate(generations(client, jobs)):
-        ended.update(zip(some, client.cancel(some, terminate), strict=True))
+        if progress.stopped:
+            break
+        ended |= cancel_pages(client, [(some, ())], progress, terminate=terminate)
         if depth:  # they may have ended with their parents
             states = zip(some, client.job_states(some), strict=True)
             ended.update((job, True) for job, state in states if state == "cancelled")
-    return [ended[job] for job in jobs]
+    return [ended.get(job, False) for job in jobs]
 
 
 def _cancellable(client: Client, id_: str) -> str:

@@ -28,11 +28,11 @@ class Purged(NamedTuple):
 def purge(client: Client, name: str, action: LongAction | None = None) -> Purged:
     """Delete what waits in a queue and in all of its parts. Call it within `action.change`."""
     progress = (action or LongAction()).progress
-    # Limited jobs go first. Otherwise the permits of deleted jobs would let them out, and workers would start them.
     parts = [name] if is_suspects(name) else [*side_queues(client, name), *family(client, name)]
     parts += [stats.name for part in parts if not is_suspects(part) for stats in maybe(client, suspects_queue(part))]
-    before = progress.jobs
-    messages = _purge(client, parts, progress)
+    before, messages = progress.jobs, 0
+    with suppress(NotFound):
+        messages = client.purge_parts([*dict.fromkeys(parts)], progress)
     note_purged(client, [name])
     return Purged(messages, progress.jobs - before)
 

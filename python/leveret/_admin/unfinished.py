@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 _PAGE = 1000
 """Messages that are read, and jobs that are looked up, in one step."""
+_JOINS = "x-leveret-joins"
+"""See `kHeaderJoins` in `src/transports/stored_jobs.hpp`."""
 _STORED_AS = {"queued": ("scheduled", "queued", "running")}
 """A job is also queued when its delay is over, and while it waits in a worker."""
 
@@ -98,8 +100,8 @@ def _listed(client: Client, meant: Filter, states: list[str], places: dict[str, 
         for stats in known_queues(client, meant.queues, likely=meant.likely_queues):
             if has_some(client, stats, state):
                 for message in messages(client, stats.name, state, page=_PAGE, in_store=True):
-                    if _core.kind_of_gate(message.gate) is _core.GateKind.TURN:
-                        places[message.id] = int(message.cursor)
+                    if _core.kind_of_gate(message.gate) is _core.GateKind.TURN or _JOINS in message.headers:
+                        places[message.id] = int(message.cursor.rpartition("/")[2])
                     yield "queued" if state == "scheduled" and message.due <= time.time() * 1000 else state, message
 
 

@@ -12,6 +12,7 @@ from leveret._admin.unfinished import Unfinished, unfinished_jobs
 from leveret._admin.wording import counted
 from leveret._base.errors import NotFound, Unsupported
 from leveret._base.long_action import LongAction
+from leveret._jobs.cancelling import cancel_pages
 from leveret._jobs.states import FINISHED, UNFINISHED, WAITING
 from leveret._jobs.steps_format import WAKE_UP, WOKEN, entries
 from leveret._workflows.children.descendants import ancestors, generations, spared_groups
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     from leveret._core import Client
 
 _PAGE = 1000
-"""The most jobs that are cancelled, and groups that are read, in one step."""
+"""The most jobs that are looked up in one step."""
 _SENT_IN = re.compile(rb'\{"line":1,"count":0,"state":"replayed","message":"([^"]+)"')
 """What a store has of each send with a chosen id: see `restarted_chunk` in `src/transports/replayed.hpp`."""
 
@@ -58,63 +59,56 @@ def cancel_matching(client: Client, meant: Filter, until: int, action: LongActio
     action = action or LongAction()
     # All are found first, because cancelling changes the messages through which a list goes.
     jobs, left = action.find(lambda: _matching(client, meant, until, action))
-    order, below = action.find(lambda: _families(client, jobs))
-    return _counted(action.change("cancelling", len(jobs), lambda: _cancel_all(client, order, below, action)), left)
+    order = action.find(lambda: _families(client, jobs))
+    return _counted(action.change("cancelling", len(jobs), lambda: _cancel_all(client, order, action)), left)
 
 
-def _families(client: Client, jobs: list[Unfinished]) -> tuple[list[list[Unfinished]], dict[str, list[Unfinished]]]:
-    """Return jobs generation by generation, and the children among them by the ids of their parents."""
-    children = {job.id: job for job in jobs if _core.is_group_reply(job.reply)}
-    groups = [*{_core.gate_of_reply(job.reply) for job in children.values()}]
-    gates = (gate for at in range(0, len(groups), _PAGE) for gate in client.read_gates(groups[at : at + _PAGE]))
-    parents = {_core.reply_of_group(_core.group_of_gate(gate.name)): gate.job for gate in gates}
-    below: dict[str, list[Unfinished]] = {}
-    for child in children.values():
-        below.setdefault(parents.get(child.reply, ""), []).append(child)
-    later = [[children[id_] for id_ in ids] for ids in generations(client, [*children])]
-    return [[job for job in jobs if job.id not in children], *later], below
+def _families(client: Client, jobs: list[Unfinished]) -> list[list[Unfinished]]:
+    """Return jobs generation by generation."""
+    if not any(_core.is_group_reply(job.reply) for job in jobs):
+        return [jobs]
+    by_id = {job.id: job for job in jobs}
+    return [[by_id[id_] for id_ in ids] for ids in generations(client, [*by_id])]
 
 
-def _cancel_all(
-    client: Client, order: list[list[Unfinished]], below: dict[str, list[Unfinished]], action: LongAction
-) -> list[str]:
-    """Cancel jobs, and return their states. Children follow their parents, so that they are counted after a stop."""
-    states: dict[str, str] = {}
-    for generation in order:
-        for page in action.pages(_waiters_first([job for job in generation if job.id not in states])):
-            rest = [*page]
-            while rest:
-                step, rest = rest[:_PAGE], rest[_PAGE:]
-                states |= _cancel(client, step)
-                rest += _waiters_first(
-                    [each for job in step for each in below.pop(job.id, ()) if each.id not in states]
-                )
-                action.progress.jobs = len(states)
-    return [*states.values()]
+def _cancel_all(client: Client, order: list[list[Unfinished]], action: LongAction) -> list[str]:
+    """Cancel jobs, and return their states. Children that have ended with their parents count, also after a stop."""
+    states: list[str] = []
+    for depth, generation in enumerate(order):
+        now = _states(client, generation if depth else [])
+        left = [job for job in generation if now.get(job.id) != "cancelled"]
+        states += ["cancelled"] * (len(generation) - len(left)) + _cancel(client, left, action)
+    return states
 
 
-def _waiters_first(jobs: list[Unfinished]) -> list[Unfinished]:
-    """Sort jobs so that no permit of a cancelled one lets a later one start. The oldest parents' children have them."""
+def _in_order(jobs: list[Unfinished]) -> list[Unfinished]:
+    """Sort strict jobs by their places, and parents from the youngest on.
+
+    A parent that catches its cancellation cancels its children itself, and those of the oldest ones have the permits.
+    """
     parents = sorted((job for job in jobs if job.waits_for == "children"), key=lambda job: job.message, reverse=True)
     others = [job for job in jobs if job.waits_for != "children"]
-    return sorted(parents + others, key=lambda job: (not job.waits_for.startswith("limit:"), -job.place))
+    return sorted(
+        parents + others, key=lambda job: (not job.waits_for.startswith("limit:") or job.place > 0, job.place)
+    )
 
 
-def _cancel(client: Client, jobs: Sequence[Unfinished]) -> dict[str, str]:
+def _cancel(client: Client, jobs: list[Unfinished], action: LongAction) -> list[str]:
     """Cancel jobs, and return the states in which that has met them. Some may have started or finished meanwhile."""
-    seen_in = list({job.message for job in jobs})
-    children = [job.id for job in jobs if _core.is_group_reply(job.reply)]
-    now = zip(children, client.job_states(children, seen_in) if children else (), strict=True)
-    states = dict.fromkeys(_given_away(client, jobs), "unknown") | {
-        id_: each for id_, each in now if each == "cancelled"
-    }
-    jobs = sorted(
-        (job for job in jobs if job.id not in states), key=lambda job: job.place
-    )  # the core takes them last first
-    ended = client.cancel([job.id for job in jobs], messages=seen_in)
-    states |= {job.id: "cancelled" if has_ended else "running" for job, has_ended in zip(jobs, ended, strict=True)}
-    asked = [job.id for job in jobs if states[job.id] == "running" and job.state != "running"]
-    return states | dict(zip(asked, client.job_states(asked, seen_in), strict=True))
+    pages = (([job.id for job in page], [job.message for job in page]) for page in action.pages(_in_order(jobs)))
+    ended = cancel_pages(client, pages, action.progress, since={job.id: job.since for job in jobs if job.since})
+    asked = [job for job in jobs if ended.get(job.id) is False]
+    states = {id_: "cancelled" if has_ended else "running" for id_, has_ended in ended.items()}
+    states |= _states(client, [job for job in asked if job.state != "running"])
+    return [*(states | dict.fromkeys(_given_away(client, asked), "unknown")).values()]
+
+
+def _states(client: Client, jobs: list[Unfinished]) -> dict[str, str]:
+    states: dict[str, str] = {}
+    for start in range(0, len(jobs), _PAGE):
+        seen_in = {job.id: job.message for job in jobs[start : start + _PAGE]}
+        states.update(zip(seen_in, client.job_states([*seen_in], [*{*seen_in.values()}]), strict=True))
+    return states
 
 
 def _given_away(client: Client, jobs: Sequence[Unfinished]) -> list[str]:

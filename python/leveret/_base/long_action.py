@@ -42,7 +42,7 @@ class LongAction:
     @property
     def line(self) -> str:
         """Its progress, for people."""
-        of = "" if self._total is None else f" of {self._total:,}"
+        of = "" if self._total is None or self._total < self.progress.jobs else f" of {self._total:,}"
         return f"{'stopping' if self.stopped else self._doing} jobs: {self.progress.jobs:,}{of}"
 
     def find(self, search: Callable[[], T]) -> T:

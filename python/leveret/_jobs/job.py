@@ -271,7 +271,9 @@ class Job(Generic[C]):
             BrokerUnavailable: If the broker cannot be reached.
             Closed: If the app was closed.
         """
-        return self._outcomes.connection.client().cancel([self._full_id], terminate)[0]
+        from leveret._jobs.cancelling import cancel_one
+
+        return cancel_one(self._outcomes.connection.client(), self._full_id, terminate=terminate)
 
     async def cancel_async(self, *, terminate: bool = False) -> bool:
         """Do what `cancel` does, without blocking the event loop."""
@@ -430,15 +432,15 @@ class Jobs(Sequence[Job[C]]):
         They are cancelled in steps, the first of 1,000 jobs. After an error or Ctrl-C, some may be cancelled already.
         """
         from leveret._base.long_action import logged
+        from leveret._jobs.cancelling import cancel_pages
 
         client, action = self._outcomes.connection.client(), logged()
-        parts = action.pages(self, _CANCELLED_AT_ONCE)
-        # The last step comes first if they may be in order, so that no job runs behind a gap.
-        if not self._outcomes.queue or self._outcomes.queue.endswith(".strict-order"):
-            parts = (page[::-1] for page in action.pages(self[::-1], _CANCELLED_AT_ONCE))
-        pages = (map(place_of, page) for page in parts)
-        ended = (client.cancel([each.job_id(at, line) for each, at, line in page], terminate) for page in pages)
-        return action.checked("cancelled", action.change("cancelling", len(self), lambda: sum(map(sum, ended))))
+        places = (map(place_of, page) for page in action.pages(self, _CANCELLED_AT_ONCE))
+        pages = (([each.job_id(at, line) for each, at, line in page], ()) for page in places)
+        ended = action.change(
+            "cancelling", len(self), lambda: cancel_pages(client, pages, action.progress, terminate=terminate)
+        )
+        return action.checked("cancelled", sum(ended.values()))
 
     async def cancel_async(self, *, terminate: bool = False) -> int:
         """Do what `cancel` does, without blocking the event loop."""

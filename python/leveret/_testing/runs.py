@@ -123,9 +123,18 @@ class _EagerClient:
     def cancel(self, ids: Sequence[str], *args: Any, **kwargs: Any) -> list[bool]:
         """Cancel jobs, and let their undos and their parents go on. Inside a handler, these run after it."""
         ended = self.__wrapped__.cancel(ids, *args, **kwargs)
-        for job in () if current_job(None) else ids:
-            self._runs.send(partial(_as_sent, job), tells=True)
+        self._go_on(ids if ended else ())
         return ended
+
+    def cancel_further(self, whole: _core.Canceller, *, is_complete: bool) -> bool:
+        """Do the same after the last step of a cancellation."""
+        has_more = self.__wrapped__.cancel_further(whole, is_complete)
+        self._go_on([*whole.ended()] if is_complete and not has_more else ())
+        return has_more
+
+    def _go_on(self, cancelled: Sequence[str]) -> None:
+        for job in () if current_job(None) else cancelled:
+            self._runs.send(partial(_as_sent, job), tells=True)
 
     def __getattr__(self, name: str) -> Any:
         """Return an attribute of the connection. Methods that send also run the jobs."""

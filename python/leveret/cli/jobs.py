@@ -261,7 +261,10 @@ def cancel(jobs: tuple[str, ...], terminate: bool, url: str | None, as_json: boo
     """
     _search.refuse_blanks()
     broker = _common.existing_broker(url, grace=5.0)
-    ended = lookup.cancel(broker, jobs, terminate=terminate)
+    with long_action(url, {"jobs": {}}, as_json=as_json) as action:
+        ended = action.change(
+            "cancelling", None, lambda: lookup.cancel(broker, jobs, terminate=terminate, progress=action.progress)
+        )
     outcomes = {
         job: "cancelled" if now else lookup.final_state(broker, job) or "asked"
         for job, now in zip(jobs, ended, strict=True)

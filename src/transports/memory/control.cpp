@@ -137,8 +137,8 @@ std::uint64_t revise_dead(connection& c, const std::string& name, const std::vec
 
 cancel_outcome cancel(connection& c, const cancellation& job, unix_ms now, touched_queues& touched) {
   broker& b = *c.at;
-  const unix_ms time = job.is_copy ? job.not_before : std::max(now, job.not_before);
-  const message* waiting = unpark(b, job.id, time, now, touched);
+  const unix_ms time = job.time_at(now);
+  const message* waiting = unpark(b, job.id, time, job.result.empty(), now, touched);
   bool removed = false;
   std::string reply = waiting == nullptr ? std::string() : waiting->reply;
   std::optional<message> notice;

@@ -188,9 +188,10 @@ void forget_parking(broker& b, stored& s) {
   unlist(all, p);
 }
 
-const message* unpark(broker& b, const std::string& job, unix_ms time, unix_ms now, touched_queues& touched) {
+const message* unpark(broker& b, const std::string& job, unix_ms time, bool awaits_turn, unix_ms now,
+                      touched_queues& touched) {
   gate_change change(b, now, touched);
-  const std::optional<parked_row> left = let_out_cancelled(change.t, job, time);
+  const std::optional<parked_row> left = let_out_cancelled(change.t, job, time, awaits_turn);
   finish_changes(change.t);
   return left ? &b.gated.parked.at(parking_number(*left)).place->second->msg : nullptr;
 }

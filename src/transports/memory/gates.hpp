@@ -84,7 +84,8 @@ void erase_gates(broker& b, const std::vector<std::string>& names);
 /// Call it when a message leaves the delayed ones.
 void forget_parking(broker& b, stored& s);
 /// Lets a job that was cancelled at `time` leave its gate. Returns its message, or null if it was not parked.
-const message* unpark(broker& b, const std::string& job, unix_ms time, unix_ms now, touched_queues& touched);
+const message* unpark(broker& b, const std::string& job, unix_ms time, bool awaits_turn, unix_ms now,
+                      touched_queues& touched);
 /// Gives back the permits of messages that were removed. `left`: the gates at which they have waited for one.
 void return_permits(broker& b, const std::vector<permits>& removed, unix_ms now, touched_queues& touched,
                     const std::vector<std::string>& left = {});

@@ -16,7 +16,7 @@ struct cancellation {
   std::string message_id;  ///< the id of its first message, followed by its line there
   std::uint32_t line = 0;
   /// The result line that says that the job is cancelled, as in the contract. Empty: only a worker may end the job, so
-  /// it stays in its message, and leaves its gate.
+  /// it stays in its message, and leaves its gate, unless it waits there for its turn.
   std::string result;
   bool terminate = false;  ///< kill the process of a worker's pool that runs the job
   unix_ms not_before = 0;  ///< the cancellation gets this time if the clock is behind it
@@ -24,7 +24,11 @@ struct cancellation {
   /// concerns no job that the broker's does not, and no id is freed.
   bool is_copy = false;
   bool keeps_id = false;  ///< the job undoes its work, so its chosen id stays reserved
+  bool is_exact = false;  ///< it gets exactly the time `not_before`, so a job that has got the id since then stays
 
+  [[nodiscard]] unix_ms time_at(unix_ms now) const noexcept {
+    return is_copy || is_exact || now < not_before ? not_before : now;
+  }
   [[nodiscard]] bool frees_id() const noexcept { return !is_copy && !keeps_id; }
 };
 /// What workers learn about a cancelled job.

@@ -78,8 +78,8 @@ void cancel_step(requests& server, session& db, const std::vector<cancellation>&
     const stored_message* const m = job.result.empty() ? nullptr : messages[i];
     const bool removable = m != nullptr && m->content.jobs == 1 && !needs_worker_to_end(m->content);
     const std::string key = !job.frees_id() || is_unique_id(job.message_id) ? std::string() : key_of_id(job.message_id);
-    cancellations.add_row(job.id, job.is_copy ? job.not_before : std::max(now, job.not_before), job.terminate,
-                          m == nullptr ? 0 : m->msg, removable, key, key.empty() ? key : released_note(key));
+    cancellations.add_row(job.id, job.time_at(now), job.terminate, m == nullptr ? 0 : m->msg, removable, key,
+                          key.empty() ? key : released_note(key));
     if (job.result.empty()) continue;
     // Only the server knows whether the job is parked, and whether it is a child.
     const result_chunk result{job.message_id, reply_of_group({}), job.line, job.line, job.result};

@@ -21,8 +21,7 @@ void add_message(array& to, std::int64_t ref, const message& m, unix_ms now, con
   std::string headers = encode_headers(m.headers);
   if (asks_for_turn(m)) {  // see turns.sql
     const parked_message p = waiting_for_turn(m);
-    headers.insert(0,
-                   encode_headers({{"x-leveret-joins", p.until.gate + '\n' + std::to_string(p.since) + '\n' + p.job}}));
+    headers.insert(0, encode_headers({{kHeaderJoins, p.until.gate + '\n' + std::to_string(p.since) + '\n' + p.job}}));
   }
   to.add_row(ref, word{m.queue}, m.id, m.reply, m.due, std::int64_t{m.jobs}, std::int64_t{m.priority}, word{until},
              m.has_its_key ? 0 : window_of(c, now), c.key, claim_prefix + c.job, headers, m.data.view());

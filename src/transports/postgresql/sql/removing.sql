@@ -52,6 +52,7 @@ DECLARE
   each_ref bigint;
   removed bigint[] := '{}';
   before bigint;
+  leaving v1_cancellation[] := cancellations;
 BEGIN
   PERFORM commit_durably(), lock_cancellations(false);
   PERFORM lock_gates(ARRAY(
@@ -84,7 +85,13 @@ BEGIN
     END IF;
     removed := removed || m.msg;
   END LOOP;
-  FOR m IN SELECT * FROM unpark(cancellations) LOOP
+  -- A job without a result goes on waiting for its turn, because a worker may have to run its undo.
+  FOR each_ref IN
+    SELECT nth FROM parked_of(cancellations) WHERE is_kind(its_gate, 'order') EXCEPT SELECT ref FROM unnest(results)
+  LOOP
+    leaving[each_ref + 1] := NULL;
+  END LOOP;
+  FOR m IN SELECT * FROM unpark(leaving) LOOP
     replies[m.nth] := m.reply;
   END LOOP;
   PERFORM let_out(change_limits(permits_of(removed)));

@@ -41,8 +41,8 @@ void cancellations::cancel(const std::vector<cancellation>& jobs, done then) {
   std::vector<message> messages;
   std::string text;
   std::uint32_t count = 0;
-  unix_ms time = loop_.wall();
-  for (const cancellation& job : jobs) time = std::max(time, job.not_before);
+  const unix_ms now = loop_.wall();
+  unix_ms time = 0;  // of all cancellations in `text`
   const auto close_pack = [&] {
     message& m = messages.emplace_back();
     m.id = make_message_id(time, random_);
@@ -54,7 +54,8 @@ void cancellations::cancel(const std::vector<cancellation>& jobs, done then) {
   json_writer line;
   for (const cancellation& job : jobs) {
     write_cancellation(line, job);
-    if (!text.empty() && text.size() + line.text().size() >= kCancelPack) close_pack();
+    if (!text.empty() && (text.size() + line.text().size() >= kCancelPack || job.time_at(now) != time)) close_pack();
+    time = job.time_at(now);
     text += line.text();
     text += '\n';
     ++count;

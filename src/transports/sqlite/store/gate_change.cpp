@@ -31,10 +31,10 @@ void gate_store::note_ends(const result_chunk& chunk, unix_ms now) {
   if (!changes.entries.empty() && exist()) change(changes, now);
 }
 
-std::optional<std::string> gate_store::unpark(const std::string& job, unix_ms time, unix_ms now) {
+std::optional<std::string> gate_store::unpark(const std::string& job, unix_ms time, bool awaits_turn, unix_ms now) {
   if (!exist()) return std::nullopt;
   gate_change step(*this, now);
-  const std::optional<parked_row> left = let_out_cancelled(step.t, job, time);
+  const std::optional<parked_row> left = let_out_cancelled(step.t, job, time, awaits_turn);
   if (!left) return std::nullopt;
   finish_changes(step.t);
   return step.parked.message_of(*left).reply;

@@ -33,7 +33,7 @@ class gate_store {
   /// Puts the entries for a chunk of results whose address is a group.
   void note_ends(const result_chunk& chunk, unix_ms now);
   /// Lets out a job that was cancelled at `time`. Returns its reply address if it was parked.
-  [[nodiscard]] std::optional<std::string> unpark(const std::string& job, unix_ms time, unix_ms now);
+  [[nodiscard]] std::optional<std::string> unpark(const std::string& job, unix_ms time, bool awaits_turn, unix_ms now);
   /// One limited step of a purge, which removes parked messages. Returns false at the end.
   [[nodiscard]] bool purge_step(purge_state& p, unix_ms now);
   /// Gives back the permits of messages that were removed.

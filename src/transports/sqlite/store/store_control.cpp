@@ -154,8 +154,8 @@ cancel_outcome store::cancel(const cancellation& job, unix_ms now) {
     return r.next() ? std::optional<row>({r.integer(0), r.integer(1), r.count(2), std::string(r.text(3)), r.integer(4)})
                     : std::nullopt;
   };
-  const unix_ms time = job.is_copy ? job.not_before : std::max(now, job.not_before);
-  std::optional<std::string> reply = gates_.unpark(job.id, time, now);  // set if the job waits
+  const unix_ms time = job.time_at(now);
+  std::optional<std::string> reply = gates_.unpark(job.id, time, job.result.empty(), now);  // set if the job waits
   const bool may_end = !job.result.empty();
   std::optional<row> found = reply || !may_end ? std::nullopt : look(job.message_id);
   if (may_end && !reply && !found) {  // a replayed dead job is in a message of its own
