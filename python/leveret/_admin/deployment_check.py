@@ -27,7 +27,7 @@ from leveret._options.limits import gates_of
 from leveret._tasks.registry import AnyApp, ordered_queues
 from leveret._tasks.schedule import application_of
 from leveret._tasks.spec import spec_of
-from leveret._types.arguments import JobLine, parameters_of
+from leveret._types.arguments import JobLine, arguments, parameters_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -40,6 +40,7 @@ _STATES = ("parked", "scheduled", "queued", "running")
 """In the order in which jobs move, so that one that becomes due during the check is not missed."""
 _FOREIGN = "without a task, from other programs"
 _NATIVE = "of C++ tasks"
+_NO_KEY = "for which the function of the ordering key has failed"
 
 
 class Problem(NamedTuple):
@@ -78,6 +79,7 @@ class _Job(NamedTuple):
     text: bytes
     line: _Line
     gate: str
+    headers: dict[str, str]
 
 
 class _Fault(NamedTuple):
@@ -112,11 +114,12 @@ class DeploymentCheck:
         specs = {name: spec_of(task) for app in apps for name, task in app.load().items()}
         self._client, self._named = client, named
         self._queues = {**{name: spec.settings.queue for name, spec in specs.items()}, **plugins}
-        self._arguments = {
-            name: ArgumentCheck(parameters_of(spec.function, name, typed=spec.typed))
+        self._parameters = {
+            name: parameters_of(spec.function, name, typed=spec.typed)
             for name, spec in specs.items()
             if not spec.native
         }
+        self._arguments = {name: ArgumentCheck(parameters) for name, parameters in self._parameters.items()}
         self._lowered = {
             task: specs[task].policy.version
             for task, highest in highest_versions(client).items()
@@ -124,15 +127,16 @@ class DeploymentCheck:
         }
         """The versions of the tasks that have had a higher one. Each of their jobs takes a question to the store."""
         self._read = {*named, *self._queues.values(), *(queue + ALL_ORDERED for queue in ordered_queues(*apps))}
-        self._former = self._former_queues(application_of(apps[0]))
-        self._read |= {*self._former, *self._queues_given_to_workers()}
+        self._declared, of_others = self._declared_queues(application_of(apps[0]))
+        # The new workers take these over: see src/worker/former_queues.hpp.
+        self._read |= {*self._declared.keys() - of_others, *self._queues_given_to_workers()}
         self._specs = specs
         self._seen: set[str] = set()  # a job that moves on is found again
         self._unchecked = Counter[str]()
         self._problems: dict[tuple[str, ...], Problem] = {}
 
-    def _former_queues(self, application: str) -> dict[str, set[str]]:
-        """Return the queues that the new workers take over, with their tasks: see src/worker/former_queues.hpp."""
+    def _declared_queues(self, application: str) -> tuple[dict[str, set[str]], set[str]]:
+        """Return the queues that its workers have declared, with their tasks, and those of other applications."""
         own, of_others = dict[str, set[str]](), set[str]()
         for name, value, _ in self._client.facts(0)[2]:
             if name.startswith(DECLARED) and value is not None:
@@ -141,7 +145,7 @@ class DeploymentCheck:
                     of_others.add(queue)
                 elif tasks := self._queues.keys() & msgspec.json.decode(value, type=set[str]):
                     own[queue] = tasks
-        return {queue: tasks for queue, tasks in own.items() if queue not in of_others}
+        return own, of_others
 
     def _queues_given_to_workers(self) -> set[str]:
         """Return the queues that running workers read because of their options, and so will read with any code."""
@@ -186,7 +190,7 @@ class DeploymentCheck:
                     id_ = (line.task and line.id) or f"{message.id}/{number}"
                     if id_ not in self._seen:
                         self._seen.add(id_)
-                        yield _Job(id_, message.id, text, line, message.blocker or message.gate)
+                        yield _Job(id_, message.id, text, line, message.blocker or message.gate, message.headers)
 
     def _check(self, queue: str, jobs: list[_Job]) -> None:
         unread, too_new, time = self._unread(queue), self._too_new(jobs), now()
@@ -200,6 +204,7 @@ class DeploymentCheck:
                 or too_new.get(job.id)
                 or unread
                 or moved.get(job.line.task)
+                or self._other_key(queue, job)
                 or self._rate(job)
             )
         ]
@@ -246,13 +251,31 @@ class DeploymentCheck:
         return {
             task: _Fault("order_not_kept", what)
             for task, spec in self._specs.items()
-            if spec.settings.ordered not in {False, kind}
-            or (
-                spec.settings.ordered
-                and task in self._former.get(_as_declared(queue), ())
-                and self._queues[task] != main_queue(queue)
-            )
+            if spec.settings.ordered and (spec.settings.ordered != kind or self._has_left(task, main_queue(queue)))
         }
+
+    def _has_left(self, task: str, queue: str) -> bool:
+        """Tell whether a task may have had this queue. If workers have declared only others, a sender has chosen it."""
+        declared = {main_queue(name) for name, tasks in self._declared.items() if task in tasks}
+        return self._queues[task] != queue and (queue in declared or self._queues[task] not in declared)
+
+    def _other_key(self, queue: str, job: _Job) -> _Fault | None:
+        """Return a fault if a new job with the same arguments would not wait behind this one."""
+        spec = self._specs.get(job.line.task)
+        turn = _core.turn_of(job.headers) if STRICT in queue else ""
+        if spec is None or not spec.settings.ordered or spec.settings.key is None or not (turn or is_ordered(queue)):
+            return None
+        try:
+            key = spec.settings.key(*arguments(job.line, self._parameters.get(job.line.task, ())))
+        except Exception:  # noqa: BLE001 - the application's function may need objects that were sent as plain JSON
+            self._unchecked[_NO_KEY] += 1
+            return None
+        if turn:
+            is_same = _core.key_of_gate(turn) == _core.limit_key(msgspec.json.encode(key).decode(), "")
+        else:
+            is_same = queue == _core.ordered_queue(main_queue(queue), key)
+        what = "new jobs would overtake them, because the task gives their arguments another key; let them finish"
+        return None if is_same else _Fault("order_not_kept", what, "key")
 
     def _rate(self, job: _Job) -> _Fault | None:
         """Return a fault if the job waits for a rate that its task no longer has."""

@@ -118,11 +118,13 @@ def known_queues(client: Client, named: Iterable[str] = (), *, likely: Iterable[
     read = dict.fromkeys(queue for worker in workers(client) for queue in worker.main_queues)
     found: list[QueueStats] = []
     asked = dict.fromkeys(["default", "native", *read], _SOON) | dict.fromkeys(likely, 0.0)
+    notes = notes_of(client)
+    strict = {main_queue(part) for part in notes.existing() if STRICT in part}  # their senders create no main queue
     for name, again in asked.items():
-        if there := maybe(client, name, again, is_read=name in read):
+        if (there := maybe(client, name, again, is_read=name in read)) or name in strict:
             found += [*there, *_all_beside(client, name)]
     # Also those that still have jobs although their workers have stopped, or have other tasks by now.
-    for name in notes_of(client).declared():
+    for name in notes.declared():
         if name not in asked and not is_notice(name) and (there := maybe(client, name)):
             there += _all_beside(client, name)
             found += [] if all(stats.is_empty for stats in there) else there
