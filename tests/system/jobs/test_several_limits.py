@@ -97,6 +97,6 @@ def test_the_functions_of_the_previous_release_take_the_limits_in_order(url_on):
         assert app.worker().run_until_idle(PATIENCE).succeeded == 3
         assert listed(app) == [("places", "ann", 2, 5), ("quota", "ann", 0, 2)]
         command("setup", "--url", url)
-        app.set_limit("quota", 5)
+        app.set_limit("quota", 5, key="ann")
         assert app.worker().run_until_idle(PATIENCE).succeeded == 2
         assert listed(app) == [("quota", "ann", 0, 5)]
