@@ -125,4 +125,5 @@ nav:
       - reference/workflow-reference.md
       - reference/rabbitmq-faults.md
       - limits.md
+      - reference/older-versions.md
       - reference/glossary.md
