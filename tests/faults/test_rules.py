@@ -452,8 +452,8 @@ def test_a_hundred_seeds_have_all_that_the_tables_have() -> None:
     assert {plan.network for plan in plans} == {*NETWORKS}
 
 
-@pytest.mark.parametrize(("page", "texts"), [("production/guarantees.md", RULES.values()), ("brokers.md", EXCEPTIONS)])
-def test_the_manual_has_the_same_words(page: str, texts: list[str]) -> None:
-    without_links = re.sub(r"\[([^]]*)]\([^)]*\)", r"\1", (ROOT / "docs" / page).read_text())
+@pytest.mark.parametrize("texts", [RULES.values(), EXCEPTIONS], ids=["rules", "exceptions"])
+def test_the_manual_has_the_same_words(texts: list[str]) -> None:
+    without_links = re.sub(r"\[([^]]*)]\([^)]*\)", r"\1", (ROOT / "docs/production/guarantees.md").read_text())
     words = " ".join(without_links.replace("**", "").split())
     assert [text for text in texts if text not in words] == []
