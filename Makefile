@@ -11,8 +11,11 @@ export PATH := $(CURDIR)/.venv/build-tools:$(PATH)
 
 .PHONY: help setup demo demo-rabbitmq test test-more test-all test-longest test-threads test-shaken analyze cpp-test faults model soak mutants test-brokers test-postgresql test-hosts test-examples test-musl test-arm64 wheel test-wheel docs check format bench fuzz clean
 
+##@ Get started
+
 help: ## show this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^##@ /{printf "%s%s:\n", gap, substr($$0, 5); gap = "\n"} \
+	  /^[a-z0-9-]+:.*## /{printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 setup: ## install missing packages, create .venv and build
 	@$(PYTHON) scripts/setup
@@ -24,11 +27,30 @@ demo-rabbitmq: ## run the demo on a temporary RabbitMQ on loopback; installs the
 	@$(PYTHON) scripts/setup --rabbitmq
 	@exec .venv/bin/python scripts/demo_rabbitmq $(ARGS)
 
+clean: ## remove build output and .venv
+	rm -rf --one-file-system build .venv .setup.lock .mypy_cache .ruff_cache .pytest_cache .hypothesis dist
+	find . -name __pycache__ -not -path './.git/*' -prune -exec rm -rf {} +
+
+##@ Check a change
+
 test: ## set up and run the main tests; STAGES="python cpp" runs only those stages
 	@$(PYTHON) scripts/test $(STAGES)
 
+cpp-test: ## run one C++ test program in a development build: T=sqlite_test ARGS="--gtest_filter=sqlite.*"
+	@CXX=$${CXX:-g++} cmake --preset dev >/dev/null && cmake --build --preset dev --target $(T) && build/dev/$(T) $(ARGS)
+
+check: ## check formatting, types, lints and project rules
+	@$(PYTHON) scripts/setup --test
+	@.venv/bin/python scripts/check
+
+format: ## format Python and C++ in place
+	@$(PYTHON) scripts/setup --test
+	@.venv/bin/python scripts/check --format
+
 test-more: ## run the rest of CI: the long tests, broker faults and make check
 	@$(PYTHON) scripts/test more
+
+##@ Search for rare faults
 
 # The nightly workflow has the same list.
 NIGHTLY = test-longest test-threads test-shaken analyze test-brokers test-postgresql test-hosts test-examples test-musl test-arm64 soak mutants fuzz docs
@@ -51,9 +73,6 @@ analyze: ## run clang's static analyzer on the sources of the core that changed 
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python scripts/check clang-analyzer
 
-cpp-test: ## run one C++ test program in a development build: T=sqlite_test ARGS="--gtest_filter=sqlite.*"
-	@CXX=$${CXX:-g++} cmake --preset dev >/dev/null && cmake --build --preset dev --target $(T) && build/dev/$(T) $(ARGS)
-
 faults: ## break workers and brokers while jobs run: SQLite, PostgreSQL and RabbitMQ, about 5 minutes; ARGS="--seed 7"
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python tests/faults/run.py $(ARGS)
@@ -73,6 +92,12 @@ soak: ## run make model, faults for MINUTES=10 per broker, break workflows, then
 mutants: ## insert bugs one at a time, and check that a test catches each: about an hour; ARGS=rule for those of the model test
 	@$(PYTHON) scripts/setup --test
 	@scripts/mutants $(ARGS)
+
+fuzz: ## feed random bytes to the parsers: the codec, AMQP properties, SQLite files, PostgreSQL URLs, HTTP; ARGS="--seconds 600 rows"
+	@$(PYTHON) scripts/setup --test
+	@.venv/bin/python fuzz/run.py $(ARGS)
+
+##@ Test other versions and systems
 
 test-brokers: ## run the broker and cluster tests against the other Debian release's RabbitMQ (needs root)
 	@$(PYTHON) scripts/test_brokers $(STAGES)
@@ -94,6 +119,8 @@ test-musl: ## build Python and Leveret against musl, as Alpine has it, and run t
 test-arm64: ## cross-build for ARM64, and run the demo and the C++ tests under qemu (needs root)
 	@scripts/test_arm64 $(ARGS)
 
+##@ Prepare a release
+
 wheel: ## build the source distribution and wheels for every supported Python, in dist/
 	@$(PYTHON) scripts/make_wheel
 
@@ -103,22 +130,6 @@ test-wheel: ## build the wheels and test each on a minimal Debian (needs root)
 docs: ## build the documentation site in build/site
 	@$(PYTHON) scripts/make_docs
 
-check: ## check formatting, types, lints and project rules
-	@$(PYTHON) scripts/setup --test
-	@.venv/bin/python scripts/check
-
-format: ## format Python and C++ in place
-	@$(PYTHON) scripts/setup --test
-	@.venv/bin/python scripts/check --format
-
 bench: ## compare Leveret with other task queues and plain programs: about two hours; ARGS="publish --rounds 3"
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python benchmarks/suite.py $(ARGS)
-
-fuzz: ## feed random bytes to the parsers: the codec, AMQP properties, SQLite files, PostgreSQL URLs, HTTP; ARGS="--seconds 600 rows"
-	@$(PYTHON) scripts/setup --test
-	@.venv/bin/python fuzz/run.py $(ARGS)
-
-clean: ## remove build output and .venv
-	rm -rf --one-file-system build .venv .setup.lock .mypy_cache .ruff_cache .pytest_cache .hypothesis dist
-	find . -name __pycache__ -not -path './.git/*' -prune -exec rm -rf {} +

@@ -22,36 +22,49 @@ __all__ = ["main"]
 FAILED = 1
 USAGE = 2
 
-COMMANDS = {
-    "init": "Create a small example project.",
-    "worker": "Run jobs of Python apps and C++ plugins.",
-    "send": "Send a job, or a file of jobs.",
-    "run": "Run one job here, without a worker, for debuggers.",
-    "jobs": "List, show, cancel, tell and erase jobs.",
-    "dead": "List, replay, drop or mark as done the jobs that failed for good.",
-    "queues": "Count the jobs of each queue by their state.",
-    "limits": "Show how many jobs run and are parked under each limit.",
-    "dashboard": "Watch and control jobs in a browser.",
-    "top": "Watch queues and workers live.",
-    "schedules": "List and change periodic tasks.",
-    "pause": "Stop taking jobs from a queue.",
-    "resume": "Take jobs from a paused queue again.",
-    "inspect": "Show workers and the jobs that they run.",
-    "purge": "Delete the jobs that wait in queues.",
-    "retention": "Show or set the cap on stored results.",
-    "doctor": "Find out why something does not work.",
-    "config": "Show the settings, or the options for C++ compilers.",
-    "build": "Compile C++ tasks to a plugin or a program.",
-    "check": "Compare tasks with waiting jobs, or with their C++ code.",
-    "backup": "Copy a SQLite file that is in use.",
-    "compact": "Return the free space in a SQLite file to the disk.",
-    "recover": "Save the jobs of a damaged SQLite file.",
-    "setup": "Prepare PostgreSQL or RabbitMQ.",
-    "demo": "Run 10,000 jobs and check every result.",
-    "bench": "Measure how fast this machine sends and runs jobs.",
-    "celery": "Run an app of leveret.celery, with the options of Celery.",
-    "completion": "Print the Tab completion for bash or zsh.",
+_GROUPS = {
+    "Get started": {
+        "init": "Create a small example project.",
+        "demo": "Run 10,000 jobs and check every result.",
+        "completion": "Print the Tab completion for bash or zsh.",
+    },
+    "Send and run jobs": {
+        "worker": "Run jobs of Python apps and C++ plugins.",
+        "send": "Send a job, or a file of jobs.",
+        "run": "Run one job here, without a worker, for debuggers.",
+        "celery": "Run an app of leveret.celery, with the options of Celery.",
+        "build": "Compile C++ tasks to a plugin or a program.",
+    },
+    "Watch": {
+        "dashboard": "Watch and control jobs in a browser.",
+        "top": "Watch queues and workers live.",
+        "queues": "Count the jobs of each queue by their state.",
+        "inspect": "Show workers and the jobs that they run.",
+    },
+    "Manage jobs and queues": {
+        "jobs": "List, show, cancel, tell and erase jobs.",
+        "dead": "List, replay, drop or mark as done the jobs that failed for good.",
+        "schedules": "List and change periodic tasks.",
+        "limits": "Show how many jobs run and are parked under each limit.",
+        "pause": "Stop taking jobs from a queue.",
+        "resume": "Take jobs from a paused queue again.",
+        "purge": "Delete the jobs that wait in queues.",
+    },
+    "Set up and check": {
+        "setup": "Prepare PostgreSQL or RabbitMQ.",
+        "config": "Show the settings, or the options for C++ compilers.",
+        "retention": "Show or set the cap on stored results.",
+        "doctor": "Find out why something does not work.",
+        "check": "Compare tasks with waiting jobs, or with their C++ code.",
+        "bench": "Measure how fast this machine sends and runs jobs.",
+    },
+    "Maintain a SQLite file": {
+        "backup": "Copy a SQLite file that is in use.",
+        "compact": "Return the free space in a SQLite file to the disk.",
+        "recover": "Save the jobs of a damaged SQLite file.",
+    },
 }
+COMMANDS = {name: text for group in _GROUPS.values() for name, text in group.items()}
 
 
 class Commands(click.Group):
@@ -80,8 +93,10 @@ class Commands(click.Group):
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the list without loading the commands."""
         del ctx
-        with formatter.section("Commands"):
-            formatter.write_dl(list(COMMANDS.items()))
+        width = max(map(len, COMMANDS))
+        for title, group in _GROUPS.items():
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), text) for name, text in group.items()])
 
 
 def _settings_of(command: click.Command) -> bool:

@@ -57,6 +57,7 @@ def test_help_lists_every_command_and_needs_no_rich() -> None:
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, check=True, text=True)
     assert all(f"\n  {name} " in done.stdout for name in COMMANDS)
+    assert "\nMaintain a SQLite file:\n  backup      Copy" in done.stdout
     assert {"rich", "rich_click", "msgspec", "leveret._core"}.isdisjoint(done.stderr.split())
 
 

@@ -99,3 +99,10 @@ def test_the_nightly_workflow_runs_what_make_test_all_adds_to_ci():
     (targets,) = re.findall(r"^NIGHTLY = (.*)", makefile, re.MULTILINE)
     assert f"target: [{', '.join(targets.split())}]" in (ROOT / ".github/workflows/nightly.yml").read_text()
     assert [target for target in targets.split() if f"\n{target}: ##" not in makefile] == []
+
+
+def test_make_help_lists_every_target_in_a_group():
+    (targets,) = re.findall(r"^\.PHONY: (.*)", (ROOT / "Makefile").read_text(), re.MULTILINE)
+    shown = subprocess.check_output(["make", "--no-print-directory", "help"], cwd=ROOT, text=True)
+    assert sorted(re.findall(r"^ *make (\S+)", shown, re.MULTILINE)) == sorted(targets.split())
+    assert "Get started:\n  make help " in shown
