@@ -9,6 +9,7 @@ if TYPE_CHECKING:
 
 MARK = "<!-- bulk by benchmarks/suite.py -->"
 SHOWN = {
+    "as many at once as it can, SQLite": "from send to run: `send_many` and a Python worker",
     "5,000,000 jobs in messages of 64 KiB stored, SQLite": "`send_many` stores, while no worker runs",
     "5,000,000 jobs in messages of 64 KiB drained, SQLite": "a C++ worker runs from a backlog",
 }
@@ -25,7 +26,7 @@ SENDS = {
 def _medians(rows: list[Row]) -> dict[str, str]:
     """Return Leveret's median in each comparison, rounded to two digits."""
     ours = [row for row in rows if row.name == "leveret" and row.rates]
-    return {row.comparison: f"{float(f'{row.median:.2g}'):,.0f}" for row in ours}
+    return {row.comparison: row.rounded for row in ours}
 
 
 def table(rows: list[Row]) -> str:

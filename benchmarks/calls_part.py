@@ -166,9 +166,9 @@ def judge(rows: list[Row]) -> None:
 
 def table(rows: list[Row]) -> str:
     """Return the summary for the manual."""
-    lines = [f"| {MODEL} in | texts a second | share of {LOOP} |", "| --- | ---: | ---: |"]
+    lines = [f"| {MODEL} in | texts a second |", "| --- | ---: |"]
     measured = [row for row in rows if row.comparison == MODEL and row.rates]
-    lines += [f"| {row.name} | {row.median:,.0f} | {row.ratio or 1:.2f} |" for row in measured]
+    lines += [f"| {row.name} | {row.median:,.0f} |" for row in measured]
     return "\n".join([*lines, ""])
 
 

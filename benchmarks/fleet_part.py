@@ -33,6 +33,8 @@ NEAR, FAR, COUNTED = 0.002, 0.02, 0.05
 """Seconds of a round trip: for many workers, for workflows, and while round trips are counted."""
 CUT = 1.3
 """A run is cut when it has taken so many times the ideal."""
+SATURATED = 95
+"""From this load on, a low share of the ideal shows only that the machine is too small."""
 BATCH = 4
 """The size of the batch task in fleet/leveret_fleet.py."""
 WORK = {
@@ -248,15 +250,16 @@ def judge(rows: list[Row]) -> None:
 
 
 def table(rows: list[Row]) -> str:
-    """Return the plot and the tables for the manual."""
+    """Return the tables for the manual, without figures that show only a saturated machine."""
 
     def cell(row: Row | None) -> str:
         if row is None or row.not_measured:
             return "not measured"
-        figure = f"{row.median:,.{0 if row.unit == IDEAL else 1}f}{', cut' * row.cut}"
-        return figure if row.load is None else f"{figure} ({row.load} %)"
+        if row.unit == IDEAL and row.median < LEAST_PERCENT and (row.load or 0) >= SATURATED:
+            return "saturated"
+        return f"{row.median:,.{0 if row.unit == IDEAL else 1}f}{' (cut)' * row.cut}"
 
-    lines = ["![Percent of the ideal by the number of workers](../images/fleet.svg)", ""]
+    lines: list[str] = []
     for unit in MEASURES:
         found = {(r.comparison, system_of(r).name, r.x or 0): r for r in rows if (r.part, r.unit) == ("fleet", unit)}
         if not found:
@@ -265,7 +268,9 @@ def table(rows: list[Row]) -> str:
         headings = [f"{n:g} {AXES[unit].removesuffix('s' * (n == 1))}" if n else "one after another" for n in sizes]
         lines += [f"| {unit} | task queue | {' | '.join(headings)} |", "| --- | --- |" + " ---: |" * len(sizes)]
         for title, name in dict.fromkeys(key[:2] for key in found):
-            lines.append(f"| {title} | {name} | {' | '.join(cell(found.get((title, name, n))) for n in sizes)} |")
+            cells = [cell(found.get((title, name, n))) for n in sizes]
+            if set(cells) != {"saturated"}:
+                lines.append(f"| {title} | {name} | {' | '.join(cells)} |")
         lines.append("")
     return "\n".join(lines)
 

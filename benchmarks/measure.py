@@ -65,6 +65,11 @@ class Row:
         return statistics.median(self.rates)
 
     @property
+    def rounded(self) -> str:
+        """The median to two digits, for summaries: rounds differ too much for more."""
+        return f"{float(f'{self.median:.2g}'):,.0f}"
+
+    @property
     def less_is_better(self) -> bool:
         """Whether the figures are times, memory or load."""
         loads = {"queries", "queries/s", "queries/job", "frames/100 jobs", "bytes/s", "round trips", "connections"}

@@ -306,14 +306,19 @@ def judge(rows: list[Row]) -> None:
 
 
 def headline(rows: list[Row]) -> str:
-    """Return the table for the README: Leveret next to the fastest other task queue."""
-    lines = ["| Leveret on | jobs a second | the fastest other task queue, and its broker | jobs a second | ratio |"]
-    lines.append("| --- | ---: | --- | ---: | ---: |")
+    """Return the table for the README: Leveret next to the best of the task queues that the run has measured."""
+    peers = {entry.name: entry.peer.name for entry in ENTRIES if entry.peer not in {OURS, BARE}}
+    lines = ["| Leveret on | jobs a second | measured against | the best of these | jobs a second | ratio |"]
+    lines.append("| --- | ---: | --- | --- | ---: | ---: |")
     for broker in AS_DURABLE:
         for ours, others in rivals(rows, broker):
             best = max(others, key=lambda row: row.median)
-            other = f"{best.name} | {best.median:,.0f}"
-            lines.append(f"| {broker} | {ours.median:,.0f} | {other} | {ours.median / best.median:.1f} |")
+            names = ", ".join(sorted({peers[row.name] for row in others}))
+            other = f"{names} | {best.name} | {best.rounded}"
+            lines.append(f"| {broker} | {ours.rounded} | {other} | {ours.median / best.median:.1f} |")
+    present = {peers[name] for name in measured(rows, RATES[USUAL]) if name in peers}
+    if absent := sorted(set(peers.values()) - present):
+        lines += ["", f"Not measured in this run, and possibly faster than those above: {', '.join(absent)}."]
     return "\n".join(lines) + "\n"
 
 
@@ -325,7 +330,7 @@ def table(rows: list[Row]) -> str:
     lines = [headline(rows), stored, f"| | {' | '.join(headings)} |", "| --- |" + " ---: |" * len(headings)]
     found = {comparison: measured(rows, comparison) for comparison in UNITS}
     for name, usual in found[RATES[USUAL]].items():
-        cells = [f"{found[comparison][name].median:,.0f}" for comparison in RATES.values()]
+        cells = [found[comparison][name].rounded for comparison in RATES.values()]
         cells.append(f"{usual.cpu_s_per_million or 0:,.0f}")
         cells += [f"{found[comparison][name].median / 1000:,.1f}" for comparison in (SEND, SLOW_SEND, CALM)]
         cells += [f"{found[START][name].median / 1000:,.0f}", f"{found[MEMORY][name].median:,.0f}"]

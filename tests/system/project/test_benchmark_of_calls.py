@@ -41,6 +41,6 @@ def test_the_manual_gets_the_rates_of_the_model():
     rows = [Row("calls", calls_part.MODEL, name, "", "", 1, rates=[r], ratio=x) for name, (r, x) in rates.items()]
     rows.append(Row("calls", calls_part.MODEL, "celery-batches", "", "", 1, not_measured="it failed"))
     assert calls_part.table(rows).splitlines()[2:] == [
-        "| a plain loop | 1,500 | 1.00 |",
-        "| a batch task | 1,200 | 0.80 |",
+        "| a plain loop | 1,500 |",
+        "| a batch task | 1,200 |",
     ]

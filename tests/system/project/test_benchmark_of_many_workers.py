@@ -41,6 +41,16 @@ def test_strict_jobs_have_a_target_of_their_own(kind, percent, verdict):
     assert [each.partition(":")[0] for each in row.targets] == [f"Target {verdict}"]
 
 
+def test_the_manual_leaves_out_what_shows_only_a_saturated_machine():
+    def shown(*figures):
+        about = "fleet", "send_many", "dbos, PostgreSQL", "1", "x", 1
+        rows = [measure.Row(*about, rates=[rate], unit=part.IDEAL, x=x, load=load) for x, rate, load in figures]
+        return part.table(rows).splitlines()[2:]
+
+    assert shown((1, 50, 40), (4, 95, 99), (16, 10, 99)) == ["| send_many | dbos, PostgreSQL | 50 | 95 | saturated |"]
+    assert shown((16, 10, 99)) == []
+
+
 def test_a_partial_run_replaces_only_its_own_figures():
     def run(figures):
         about = "fleet", "send_many", "leveret, PostgreSQL", "1", "x", 1
@@ -48,7 +58,7 @@ def test_a_partial_run_replaces_only_its_own_figures():
         return {"date": "d", "machine": {}, "rounds": 1, "rows": [row.as_json() for row in rows]}
 
     merged = suite.with_earlier(run({1: 99, 48: 91}), run({4: 80, 48: 70}))
-    assert part.table([measure.Row.from_json(row) for row in merged["rows"]]).splitlines()[2::2] == [
+    assert part.table([measure.Row.from_json(row) for row in merged["rows"]]).splitlines()[::2] == [
         "| % of the ideal | task queue | 1 worker | 4 workers | 48 workers |",
-        "| send_many | leveret, PostgreSQL | 99 (7 %) | 80 (7 %) | 91 (7 %) |",
+        "| send_many | leveret, PostgreSQL | 99 | 80 | 91 |",
     ]

@@ -76,7 +76,7 @@ def test_targets_are_judged_against_the_best_that_is_as_durable_and_the_manual_g
     read_again = [measure.Row.from_json(row.as_json()) for row in rows]
     suite.write_page(page, {"machine": where, "date": "d", "rounds": 3}, read_again, summary)
     lines = summary.read_text().splitlines()
-    assert "| SQLite | 3,000 | celery, Redis synced | 1,500 | 2.0 |" in lines
+    assert "| SQLite | 3,000 | ardiq, celery, dramatiq, huey | celery, Redis synced | 1,500 | 2.0 |" in lines
     assert "| leveret, SQLite | 1,000 | 3,000 | 1,000 | 333 | 1.0 | 1.0 | 1.0 | 1 | 1,000 |" in lines
     assert not [line for line in lines if line.startswith(("| PostgreSQL", "| pgqueuer"))]
 
@@ -84,10 +84,18 @@ def test_targets_are_judged_against_the_best_that_is_as_durable_and_the_manual_g
 def test_bare_sql_is_never_the_fastest_task_queue():
     rows = rows_with({"bare SQL, PostgreSQL": 4_000, "oban, PostgreSQL": 2_000, "ardiq, Redis synced": 1_250})
     assert part.headline(rows).splitlines()[2:4] == [
-        "| SQLite | 1,000 | ardiq, Redis synced | 1,250 | 0.8 |",
-        "| PostgreSQL | 1,000 | oban, PostgreSQL | 2,000 | 0.5 |",
+        "| SQLite | 1,000 | ardiq, celery, dramatiq, huey | ardiq, Redis synced | 1,200 | 0.8 |",
+        "| PostgreSQL | 1,000 | awa, oban, pgqueuer, procrastinate | oban, PostgreSQL | 2,000 | 0.5 |",
     ]
     assert set(part.BEST) < {entry.name for entry in part.ENTRIES if entry.peer is not part.BARE}
+
+
+def test_the_headline_names_the_task_queues_that_a_run_lacks():
+    rows = rows_with({})
+    assert "Not measured" not in part.headline(rows)
+    lines = part.headline([row for row in rows if not row.name.startswith("ardiq")]).splitlines()
+    assert "| celery, dramatiq, huey |" in lines[2]
+    assert lines[-1] == "Not measured in this run, and possibly faster than those above: ardiq."
 
 
 def test_the_readme_and_the_manual_have_the_figures_of_the_stored_run():
