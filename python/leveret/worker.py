@@ -391,7 +391,7 @@ class Worker:
         if not finished:
             raise ResultTimeout(
                 f"the queues of {self._app!r} were not empty within {patience:g} s: {counts.succeeded} jobs succeeded, "
-                f"{counts.dead} are dead, {counts.returned} were given back"
+                f"{counts.dead} are dead, {counts.returned} were returned to their queues"
             )
         return counts
 

@@ -210,7 +210,7 @@ int parse_and_run(int argc, const char* const* argv, std::shared_ptr<const regis
       "Retries where neither job nor task says (default: 3)")
       ->check(CLI::Range(0, 1'000'000));
   add("--prefetch", "LEVERET_PREFETCH", chosen.lim.prefetch_messages,
-      "Messages of a queue held at once, at most (default: 64)")
+      "Messages of a queue to prefetch, at most (default: 64)")
       ->check(CLI::Range(1, 65'535));
   add("--max-memory", "LEVERET_MAX_MEMORY", chosen.max_memory,
       "Memory for messages that are held: 256MB, 1GiB (default: 256MiB)")

@@ -163,7 +163,7 @@ _ALL = (
     Key("threads", "count", None, "Threads that run handlers; one a core", 1, 4096),
     Key("processes", "count", 1, "Processes that run handlers", 1, 256),
     Key("preload", "flag", False, "Whether processes are forked from one that has imported the app"),  # noqa: FBT003 - a value
-    Key("concurrency", "count", 100, "Coroutines that run at once in a process", 1, 100_000),
+    Key("concurrency", "count", 100, "Coroutines that run at the same time in a process", 1, 100_000),
     Key("pool", "choice", "processes", "Where plugins run", choices=("processes", "threads")),
     Key("max_crashes", "count", 3, "How often a job may take its process down", 1, 1_000_000),
     Key("max_jobs_per_child", "count", None, "Jobs after which a process is replaced; never", 0, 2**31 - 1),
@@ -171,7 +171,7 @@ _ALL = (
     Key("grace", "seconds", 25.0, "What running jobs get at a stop", 0, 86_400),
     Key("app", "text", None, "The app of `leveret worker` and `leveret send`, MODULE:NAME; tasks:app"),
     Key("max_retries", "count", 3, "Retries where neither job nor task says", 0, 1_000_000),
-    Key("prefetch", "count", 64, "Messages of a queue that a worker holds at once", 1, 65_535),
+    Key("prefetch", "count", 64, "Messages of a queue that a worker prefetches", 1, 65_535),
     Key("max_memory", "size", None, "Memory that the messages held take; 256 MiB a queue", 16 << 20, 1 << 40),
     Key("default_task", "text", None, 'The task that gets JSON objects without a "task"'),
     Key("publish_deadline", "seconds", 30.0, "After which a send without an answer raises", 0, 86_400),
@@ -430,9 +430,7 @@ def url(said: str | None = None, within: Surroundings | None = None) -> str:
             found = Surroundings(folder.encode().decode(), {}).absolute("sqlite:///leveret.db")
         str(found).encode()
     except UnicodeError:
-        raise ValueError(
-            "cannot use the broker's path: its bytes are no UTF-8 text; rename the folder or file"
-        ) from None
+        raise ValueError("cannot use the broker's path: it is not valid UTF-8; rename the directory or file") from None
     return str(found)
 
 

@@ -111,7 +111,7 @@ def receive(steps: Steps, name: str, annotation: Any, timeout: Timeout, default:
         raise past_deadline(steps.run, "receive", name, stored.deadline)
     if default:
         return default[0]
-    why = "nobody has told it in time; pass default=… to go on without it, or give new jobs a longer timeout"
+    why = "no value arrived in time; pass default=… to go on without it, or give new jobs a longer timeout"
     raise steps.run.refusal("receive", name, why, TimedOut)
 
 

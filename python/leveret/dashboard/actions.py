@@ -195,7 +195,7 @@ class Actions:
             )
 
         if not self._broker.search(tell):
-            raise ValueError(f"cannot answer the job {id_}: this wait has ended meanwhile; see its timeline")
+            raise ValueError(f"cannot answer the job {id_}: this wait has already ended; see its timeline")
         _note("%s answered the job %s", who, id_)
         return {}
 

@@ -334,7 +334,7 @@ class memory_transport final : public database_transport {
   }
 
   void publish_report(report r, done then) override {
-    tell("make a report known", std::move(then), [&](unix_ms now, auto&) {
+    tell("publish a report", std::move(then), [&](unix_ms now, auto&) {
       drop_reports(*broker_, now);
       r.time = now;
       const unix_ms expires = now + r.ttl.count();
@@ -368,14 +368,14 @@ class memory_transport final : public database_transport {
   }
 
   void set_facts(std::vector<fact> changes, done then) override {
-    tell("set facts", std::move(then), [&](unix_ms, auto&) {
+    tell("set shared state", std::move(then), [&](unix_ms, auto&) {
       if (const maybe_failure why = wrong_facts(changes, c_->lim)) throw error{why->code, why->text};
       broker_->facts.set(std::move(changes), broker_->facts.revision() + 1);
     });
   }
 
   void read_facts(std::int64_t after, reply<changed_facts> then) override {
-    ask("read facts", std::move(then), [&](unix_ms, auto&) { return broker_->facts.after(after); });
+    ask("read shared state", std::move(then), [&](unix_ms, auto&) { return broker_->facts.after(after); });
   }
 
   void lead(const std::string& role, reply<bool> then) override {

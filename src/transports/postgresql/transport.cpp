@@ -219,7 +219,7 @@ class postgresql_transport final : public database_transport, parts::transaction
 
   void publish_report(report r, done then) override {
     if (r.kind == kReportProgress) return outbox_.add(std::move(r), std::move(then));
-    urgent_.tell("make a report known", std::move(then), [this, r = std::move(r)](session& db) {
+    urgent_.tell("publish a report", std::move(then), [this, r = std::move(r)](session& db) {
       const bool is_of_worker = r.kind == kReportWorker;
       const std::uint64_t rests_in = consumer_.known(db).rests_in;
       if (is_of_worker && rests_in != 0 && r.id == reported_.id && r.body == reported_.body &&
@@ -245,7 +245,7 @@ class postgresql_transport final : public database_transport, parts::transaction
     });
   }
   void set_facts(std::vector<fact> changes, done then) override {
-    requests_.tell("set facts", std::move(then), [this, changes = std::move(changes)](session& db) {
+    requests_.tell("set shared state", std::move(then), [this, changes = std::move(changes)](session& db) {
       if (const maybe_failure why = wrong_facts(changes, driver_.lim())) throw error(why->code, why->text);
       array all;
       for (const fact& each : changes) all.add_row(each.name, !each.value, each.value.value_or(""));
@@ -254,7 +254,7 @@ class postgresql_transport final : public database_transport, parts::transaction
     });
   }
   void read_facts(std::int64_t after, reply<changed_facts> then) override {
-    requests_.ask<changed_facts>("read facts", std::move(then), [this, after](session& db) {
+    requests_.ask<changed_facts>("read shared state", std::move(then), [this, after](session& db) {
       // After a failover, the same revision may stand for other facts. A revision that is too high gives all of them.
       const bool may_differ = after != 0 && facts_read_in_ != 0 && facts_read_in_ != db.id();
       if (!must_read_facts_.exchange(false) && !may_differ && after != 0 && after == consumer_.known(db).last_fact) {

@@ -307,7 +307,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
 
   void publish_report(report r, done then) override {
     if (r.kind == kReportProgress) return progress_.add(std::move(r), std::move(then));
-    ask("make a report known", std::move(then),
+    ask("publish a report", std::move(then),
         [this, r = std::move(r)](const auto& answer) { reports_.publish(r, answer); });
   }
 
@@ -321,14 +321,14 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
   }
 
   void set_facts(std::vector<fact> changes, done then) override {
-    ask("set facts", std::move(then), [this, changes = std::move(changes)](const auto& answer) {
+    ask("set shared state", std::move(then), [this, changes = std::move(changes)](const auto& answer) {
       if (const maybe_failure wrong = wrong_facts(changes, limits_)) return answer(wrong);
       facts_.set(changes, answer);
     });
   }
 
   void read_facts(std::int64_t after, reply<changed_facts> then) override {
-    ask("read facts", std::move(then), [this, after](const auto& answer) { facts_.read(after, answer); });
+    ask("read shared state", std::move(then), [this, after](const auto& answer) { facts_.read(after, answer); });
   }
 
   void lead(const std::string& role, reply<bool> then) override {

@@ -231,12 +231,12 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
       return;
     }
     change_in_time(
-        "set facts",
+        "set shared state",
         {[changes = std::move(changes)](store& db, const seat&, unix_ms) { db.set_facts(changes); }, std::move(then)});
   }
 
   void read_facts(std::int64_t after, reply<changed_facts> then) override {
-    look("read facts", then, [after](store& db, const seat&, unix_ms) { return db.facts_after(after); });
+    look("read shared state", then, [after](store& db, const seat&, unix_ms) { return db.facts_after(after); });
   }
 
   void lead(const std::string& role, reply<bool> then) override {
@@ -255,7 +255,7 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
  private:
   void store_report(report r, const done& then) {
     auto run = [r = std::move(r)](store& db, const seat&, unix_ms now) { db.set_report(r, now); };
-    pass("make a report known", change_op{{std::move(run), then}, /*may_be_lost=*/true});
+    pass("publish a report", change_op{{std::move(run), then}, /*may_be_lost=*/true});
   }
 
   /// Passes an operation to the writer, or answers it if that is closed.

@@ -110,7 +110,7 @@ def test_a_folder_whose_name_is_no_text_gets_one_line(tmp_path: Path) -> None:
         said = cli(*words, cwd=odd, expect=2)[1]
         assert (
             said
-            == "leveret queues: cannot use the broker's path: its bytes are no UTF-8 text; rename the folder or file\n"
+            == "leveret queues: cannot use the broker's path: it is not valid UTF-8; rename the directory or file\n"
         )
 
 

@@ -97,9 +97,9 @@ void stream_facts::set(std::vector<fact> changes, done then) {
     --setting_;
     const std::size_t bytes = facts_.bytes_after(changes);
     if (bytes > std::max(kMaxBytes, facts_.bytes())) {
-      return then(failure{errc::refused, "cannot set facts: schedules and pauses would take " + std::to_string(bytes) +
-                                             " bytes, and RabbitMQ keeps " + std::to_string(kMaxBytes) +
-                                             "; remove some"});
+      return then(failure{errc::refused, "cannot set shared state: schedules and pauses would take " +
+                                             std::to_string(bytes) + " bytes, and RabbitMQ keeps " +
+                                             std::to_string(kMaxBytes) + "; remove some"});
     }
     if (whole_ && needs_snapshot()) write_snapshot();
     set_unread(changes, then);
@@ -118,7 +118,7 @@ void stream_facts::set_unread(const std::vector<fact>& changes, done then) {
         own->second = own_change::confirmed;
       }
     }
-    if (why) why->text = "cannot set facts: " + why->text;
+    if (why) why->text = "cannot set shared state: " + why->text;
     then(std::move(why));
   });
 }
@@ -325,6 +325,6 @@ void stream_facts::answer(const question& q) {
   q.then(std::move(found), {});
 }
 
-void stream_facts::close() { become_late({errc::closed, "cannot read facts: the transport is closed"}); }
+void stream_facts::close() { become_late({errc::closed, "cannot read shared state: the transport is closed"}); }
 
 }  // namespace leveret::core::rabbitmq

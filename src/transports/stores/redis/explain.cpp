@@ -29,8 +29,8 @@ constexpr std::array<known_error, 12> kKnown{{
     {"MASTERDOWN", "the server is a replica without its primary; name the primary in the url"},
     {"NOREPLICAS", "the server takes no writes while too few replicas follow it (min-replicas-to-write)"},
     {"BUSY ", "another program's script keeps the server busy; end it with SCRIPT KILL"},
-    {"MOVED ", "the server is a node of a Redis Cluster, of which keys are elsewhere; name a server that is none"},
-    {"CLUSTERDOWN", "the server is a node of a Redis Cluster that is down; name a server that is none"},
+    {"MOVED ", "the server is a node of a Redis Cluster, which is not supported; use a standalone server"},
+    {"CLUSTERDOWN", "the server is a node of a Redis Cluster that is down; use a standalone server"},
 }};
 
 bool has(const std::string& text, std::string_view part) { return text.find(part) != std::string::npos; }
@@ -73,8 +73,8 @@ std::string database_refused(const std::string& error, const endpoint& where) {
            "; take a lower number at the end of the url, or raise its setting databases (" + error + ")";
   }
   if (has(error, "cluster mode")) {
-    return "a Redis Cluster has no database " + database + ", and is not supported; name a server that is none (" +
-           error + ")";
+    return "a Redis Cluster has no database " + database + ", and is not supported; use a standalone server (" + error +
+           ")";
   }
   return explained(error);
 }
