@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
-from leveret import _core
 from leveret._base.durations import milliseconds, seconds, seconds_of
 
 if TYPE_CHECKING:
@@ -152,6 +151,8 @@ def checked_limits(value: Any, name: str) -> tuple[Limit, ...]:
 
 def gates_of(limit: Limit, task: str) -> str:
     """Return what the names of a limit's gates begin with: see `src/gates/names.hpp`."""
+    from leveret import _core
+
     per, by = milliseconds(limit.per or 0, "per"), limit.key or limit.header or ""
     return _core.limit_gates(task, limit.name or "", per, bool(limit.until), by, limit.cost or "")
 
