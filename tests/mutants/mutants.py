@@ -529,9 +529,9 @@ MUTANTS = (
     ),
     RuleMutant(
         "rule 11: a job is parked without its priority",
-        "src/worker/limits.cpp",
-        "priority_of(origin_of(m)), resumes",
-        "job_priority::normal, resumes",
+        "src/worker/next_permit.cpp",
+        "wait_{1, priority_of(base_.origin),",
+        "wait_{1, job_priority::normal,",
         rule=11,
         action="line up",
     ),
