@@ -11,7 +11,7 @@ import time
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from leveret._admin.brokers import is_in_process
-from leveret._admin.finished import capped_jobs, jobs_without_record, recorded_jobs
+from leveret._admin.finished import capped_jobs, jobs_without_record, recorded_jobs, steps_without_record
 from leveret._admin.job_filter import filter_of_arguments, undecided_text
 from leveret._admin.lookup import has_place
 from leveret._admin.names import without_suspects
@@ -23,7 +23,7 @@ from leveret._base.clock import now
 from leveret._base.errors import NotFound, Unsupported
 from leveret._base.job_ids import is_made, shown_id, split_id, uuid_as_text, with_slash
 from leveret._base.long_action import LongAction, logged
-from leveret._jobs.states import FINISHED, UNSEEN
+from leveret._jobs.states import FINAL, FINISHED, UNSEEN
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -119,20 +119,29 @@ def choose(client: Client, meant: Filter, action: LongAction | None = None) -> C
 
 
 def _without_record(client: Client, meant: Filter) -> tuple[list[tuple[str, int]], str]:
-    """Return the matching jobs of which only the result is stored, or else a warning if some may match."""
-    can = client.abilities()
-    if not can.keeps_results or meant.reasons or meant.cause or (meant.states and "succeeded" not in meant.states):
+    """Return the matching jobs of which only the result or the steps are stored, or a warning if some may match."""
+    can, states = client.abilities(), set(FINAL).intersection(meant.states or FINAL)
+    if not can.keeps_results or meant.reasons or meant.cause or not states:
         return [], ""
     stay = "which stay for up to a day if keep_finished is shorter. Erase them by their ids"
     try:
-        if meant.all and not meant.queues:
-            return [*jobs_without_record(client)], ""
-        count = sum(1 for _ in jobs_without_record(client))
+        found = dict(jobs_without_record(client) if "succeeded" in states else ())
     except Unsupported:  # Redis, memory, or PostgreSQL before `leveret setup`
         is_sure = can.keeps_records and is_in_process(client.where())  # elsewhere, workers have their own settings
         return [], "" if is_sure else f"could not search for results without a record, {stay}"
-    remedy = "or together with all succeeded jobs of all tasks: leveret jobs erase --state succeeded"
-    return [], f"could not search {counted(count, 'result')} without a record, {stay}, {remedy}" if count else ""
+    results, ends = len(found), {"succeeded"} if found else set[str]()
+    for id_, since, state in steps_without_record(client) if can.keeps_gates else ():
+        if state in states:
+            found.setdefault(id_, since)
+            ends.add(state)
+    if not found or (meant.all and not meant.queues):
+        return [*found.items()], ""
+    parts = [counted(results, "result")] if results else []
+    if len(found) > results:
+        parts.append(f"the steps of {counted(len(found) - results, 'job')}")
+    options = " ".join(f"--state {state}" for state in sorted(ends))
+    remedy = f"or together with all {' and '.join(sorted(ends))} jobs of all tasks: leveret jobs erase {options}"
+    return [], f"could not search {' and '.join(parts)} without a record, {stay}, {remedy}"
 
 
 def _unsearched(client: Client, meant: Filter) -> str:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
+from leveret import _core
 from leveret._admin.calls import part_of
 from leveret._admin.jobs import Job, job_of, sent
 from leveret._admin.names import main_queue
@@ -16,7 +17,7 @@ from leveret._base.clock import now
 from leveret._base.job_ids import is_made, made_at
 from leveret._jobs.last_start import last_start
 from leveret._jobs.result_chunks import ChunkReader, Row
-from leveret._jobs.states import FINAL
+from leveret._jobs.states import FINAL, UNSEEN
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator
@@ -143,6 +144,21 @@ def jobs_without_record(client: Client) -> Iterator[tuple[str, int]]:
                 yield from (
                     (f"{message}/{line}", since[message]) for line, row in rows.items() if row.state == "succeeded"
                 )
+
+
+def steps_without_record(client: Client) -> Iterator[tuple[str, int, str]]:
+    """Yield id, `since` and state of the finished jobs that have steps but no record. They may lack a result too."""
+    prefix, after = _core.gates_of_kind(_core.GateKind.STEPS), ""
+    while gates := client.read_gates(prefix=prefix, after=after, limit=_AT_ONCE):
+        after = gates[-1].name
+        latest = {gate.job: gate for gate in gates if gate.job.rpartition("/")[2].isdecimal()}
+        for message, number, _, _ in client.recorded_jobs([*{job.rpartition("/")[0] for job in latest}]):
+            latest.pop(f"{message}/{number}", None)
+        began = now()
+        for gate, state in zip(latest.values(), client.job_states([*latest]), strict=True):
+            since = 0 if is_made(gate.job) else max(began, _core.first_since_of_gate(gate.name))
+            if state in FINAL or (state in UNSEEN and gate.sealed):
+                yield gate.job, since, state if state in FINAL else "succeeded"
 
 
 def recorded_jobs(client: Client, meant: Filter) -> Iterator[Job]:

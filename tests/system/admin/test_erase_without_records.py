@@ -1,6 +1,7 @@
 """A result whose job has no record cannot be searched. `erase` says so, and can still remove it."""
 # ruff: noqa: F811 - a fixture of another module
 
+import leveret
 import pytest
 from support.processes import PATIENCE
 from support.processes import leveret as command
@@ -32,6 +33,27 @@ def test_erase_counts_results_without_records_and_its_advice_removes_them(site, 
     assert command(*advice.split(), *words).stdout == "erased 3 jobs\n"
     assert not any(b"ACME" in site.stored(job) for job in jobs)
     assert waiting.state() in {"queued", "pending"}
+
+
+@pytest.mark.parametrize("setup", SQL)
+def test_erase_counts_and_removes_the_steps_of_finished_jobs_without_results(site, caplog):
+    app = site.open(0)
+
+    @app.task(name="quiet", queue=site.queue, ignore_result=True)
+    def quiet(text: str, seconds: int) -> None:
+        leveret.current_job().step("shout", text.upper)
+        leveret.current_job().sleep("rest", seconds)
+
+    quiet.send("acme", 0)
+    cancelled, waiting = quiet.send("acme", 3600), quiet.send("other", 3600)
+    app.worker().run_until_idle(PATIENCE)
+    cancelled.cancel()
+    app.worker().run_until_idle(PATIENCE)
+    assert app.erase(contains="acme") == 0
+    assert "could not search the steps of 2 jobs without a record" in caplog.text
+    assert "erase --state cancelled --state succeeded" in caplog.text
+    assert [app.erase(state=state) for state in ("cancelled", "succeeded")] == [1, 1]
+    assert [gate.job for gate in site.client.read_gates(prefix="job ")] == [waiting.id]
 
 
 @pytest.mark.nightly("makes 5,001 commits")
