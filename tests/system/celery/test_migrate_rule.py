@@ -24,6 +24,15 @@ def ran(site):
     return sorted(job for job, _, _ in site.runs())
 
 
+@pytest.mark.parametrize("old", ["redis", pytest.param("rabbitmq", marks=NIGHT)])
+def test_a_mistyped_queue_is_named(site_on, old):
+    site = site_on(old, "sqlite")
+    site.python("old", "add.apply_async([1], queue='mail')")
+    report = site.migrate(f"-Q mail,mial {EXITED}")
+    assert report["moved"] == 1
+    assert any("no queue named mial;" in note for note in report["notes"])
+
+
 EXPORT = """
 @app.task(acks_late=True)
 def export():

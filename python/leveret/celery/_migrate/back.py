@@ -33,7 +33,9 @@ if TYPE_CHECKING:
 
     from leveret.celery._migrate.report import Report
 
-_NOT_SINGLE = "it is in a chain or chord, has a callback, or is not a task of -A; let Leveret run it"
+_NOT_SINGLE = (
+    "it is in a chain or chord, has a callback, is retried in another queue, or is not a task of -A; let Leveret run it"
+)
 _ANY = parameters_of(lambda *_args, **_kwargs: None, "")
 
 

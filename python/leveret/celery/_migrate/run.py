@@ -110,6 +110,7 @@ class _ToLeveret:
         if not self.only:
             found = ", ".join(source.queues) or "none"
             report.note(f"RabbitMQ cannot list its queues; found {found}; name any others with -Q")
+        self._note_unknown(source.queues)
         self._check_stopped(source.workers())
         with closing(source):
             self._move(source.batches, source.total())
@@ -131,9 +132,16 @@ class _ToLeveret:
             if not report.dry_run:
                 source.remember_lists()
             self._move(partial(source.batches, dry_run=report.dry_run), source.total())
+        self._note_unknown({*source.keys.declared(), *report.filled_queues()})
         for name, jobs in source.unread().items():
             remedy = "give its global_keyprefix, sep or unacked_key with --transport-options, or name its queue with -Q"
             report.stays(name, None, None, f"{counted(jobs, 'job')} under an unknown key; {remedy}", jobs)
+
+    def _note_unknown(self, known: Iterable[str]) -> None:
+        if self.only and (unknown := set(self.queues).difference(known)):
+            self.report.note(
+                f"Celery has declared no queue named {', '.join(sorted(unknown))}; check the names after -Q"
+            )
 
     def _check_stopped(self, running: list[str]) -> None:
         self.report.check_stopped(running)
