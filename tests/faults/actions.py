@@ -17,10 +17,10 @@ from leveret._admin.waiting_jobs import cancel_matching
 from leveret._base.clock import now
 from leveret._tasks.publishing import connection_of
 
-from faults.application import TASK_SETTINGS, name_in
+from faults.application import OF_TASKS, name_in
 from faults.asking import listed
 from faults.cast import children_of
-from faults.customers import change_plan, chat, line_up, set_numbers
+from faults.customers import cancel_campaign, change_plan, chat, crowd, line_up, set_numbers, use_up_quota
 from faults.holdups import change_password, cut_off, fill_window, refuse_replies, run_long_job
 from faults.lives import REWIND, STARTS_ONCE
 from faults.plan import (
@@ -51,6 +51,9 @@ if TYPE_CHECKING:
     from faults.real_day import RealDay
 
     T = TypeVar("T")
+
+LONG_OUTAGE = 50
+"""The most seconds. A step waits for PostgreSQL for about 30, and longer for a locked SQLite file."""
 
 
 class Action(NamedTuple):
@@ -231,7 +234,7 @@ def send_again(day: Day, chance: Random) -> None:
     lives = [life for life in day.story().lives.values() if "idempotency_key" in life.planned.options]
     lives = [life for life in lives if "replace" not in life.planned.features and not life.entries["sent again"]]
     for life in _some(chance, lives)[:3]:
-        features = [name for name in life.planned.features if name in {*TASK_SETTINGS, "native"}]  # keys are by task
+        features = [name for name in life.planned.features if name in {*OF_TASKS, "native"}]  # keys are by task
         options = {name: value for name, value in life.planned.options.items() if name not in {"id", "delay"}}
         job = Job(f"{life.name}-again", [*features, *({"ignore_result"} & {*options})], options)
         ended = any(at < time.monotonic() - 1 for at, _, _ in life.ends) and not life.actions and not life.faults
@@ -305,6 +308,9 @@ OPERATORS = {
     "set numbers": Action(Odds(2.5, "sql"), set_numbers),
     "change a plan": Action(Odds(1.5, "sql"), change_plan),
     "line up": Action(Odds(1.5, "sql"), line_up),
+    "a crowd": Action(Odds(3, "sql"), crowd),
+    "use up a quota": Action(Odds(2, "sql"), use_up_quota),
+    "cancel a campaign": Action(Odds(1, "sql"), cancel_campaign),
     "a chat": Action(Odds(1, "sql"), chat),
     "look": Action(Odds(1.5), look),
     "clear up": Action(Odds(1), clear_up),
@@ -494,6 +500,19 @@ def kill_in_long_batch(day: RealDay, chance: Random) -> None:
     _kill_after(day, chance, "in a long batch", runs, too_long)
 
 
+def outlast_payment(day: RealDay, chance: Random) -> None:
+    """Take the SQL database away between two steps of a payment, until the handler has given up storing the second."""
+    options = {"queue": chance.choice(QUEUES), "max_retries": 0, "priority": "high"}
+    feature, more = ("payment", {}) if "payment" in day.plan.features else ("max_crashes", {"max_crashes": 1})
+    day.send([job := Job(day.new_name(), ["steps", feature], options | more, seconds=2)])
+    _await(day, [job], lambda life: life.entries["kept"])
+    with _fault(day, "store: down for long", "outage"), day.broker.down():
+        for _ in range(LONG_OUTAGE):
+            day.doze()
+            if all(run.how for run in day.story().lives[job.name].runs):
+                break
+
+
 FAULTS = {
     "kill a worker": Action(Odds(6), kill_worker),
     "kill in a long batch": Action(Odds(6), kill_in_long_batch),
@@ -511,6 +530,7 @@ FAULTS = {
     "break the network or a server": Action(Odds(8, "network"), partial(break_broker, ("",))),
     "break RabbitMQ's server": Action(Odds(0.6, "rabbitmq"), partial(break_broker, ("server", "memory"))),
     "take the store down": Action(Odds(4, "rabbitmq store"), take_store_down),
+    "a long outage in a payment": Action(Odds(2, "sql network", once=True), outlast_payment),
     "one worker loses the broker": Action(Odds(3, "network"), partial(cut_off, "broker")),
     "one worker loses the store": Action(Odds(6, "rabbitmq store"), partial(cut_off, "store")),
     "a password changes": Action(Odds(3, "network"), change_password),

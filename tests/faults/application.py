@@ -9,14 +9,15 @@ import signal
 import time
 import zlib
 from contextlib import contextmanager, suppress
-from itertools import combinations
+from itertools import combinations, product
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import leveret
 
-from faults.ledger import HOLD, LONG, Ledger
-from faults.plan import CALL, LIMITS, PERMITS, QUEUES, RETRIES, TOKENS
+from faults.ledger import ANSWERED, HOLD, LONG, Ledger
+from faults.limits import LIMITS, ONLY_PYTHON, SETS, holds_rates, limits_of
+from faults.plan import CALL, QUEUES, RETRIES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -53,13 +54,6 @@ class Hears(leveret.Middleware):
 TASK_SETTINGS: dict[str, Callable[[Ledger], dict[str, Any]]] = {
     "order": lambda _: {"ordered": True, "key": "name"},
     "strict": lambda _: {"ordered": "strict", "key": "name"},
-    "limit": lambda _: {"limit": leveret.at_most(PERMITS, header="customer", name="permits")},
-    "cost": lambda _: {
-        "limit": [
-            leveret.at_most(TOKENS, cost="tokens", name="tokens"),
-            leveret.at_most(3 * TOKENS, per=0.1, cost="tokens", name="tokens"),
-        ]
-    },
     "ended": lambda ledger: {"middleware": [Hears(ledger)]},
     "payment": lambda _: {"max_crashes": 1},
     "catch": lambda _: {"catch_cancel": True},
@@ -67,6 +61,8 @@ TASK_SETTINGS: dict[str, Callable[[Ledger], dict[str, Any]]] = {
     "batch": lambda _: {"size": CALL},
 }
 """The features that belong to a task, not to a send. A day has a task for each combination of those that it uses."""
+OF_TASKS = (*TASK_SETTINGS, "limit", *SETS)
+"""These, and the features that give a task its limits."""
 
 
 _APART = (
@@ -85,9 +81,7 @@ def task_name(features: Iterable[str]) -> str:
     """Return the name of the task for jobs with these features."""
     if "digest" in features:
         return "digest"
-    if "seat" in features:
-        return "seat"
-    return "-".join(["work", *(name for name in TASK_SETTINGS if name in features)])
+    return "-".join(["native" if "native" in features else "work", *(name for name in OF_TASKS if name in features)])
 
 
 def with_load(planned: Planned, features: list[str]) -> Planned:
@@ -101,12 +95,21 @@ def _check_load(arrived: str) -> None:
 
 
 def _failure(planned: Planned) -> BaseException:
-    return leveret.RetryAfter(0.1, hold_limit=True) if "cost" in planned["features"] else OSError(planned["name"])
+    return leveret.RetryAfter(0.1, hold_limit=True) if holds_rates(planned["features"]) else OSError(planned["name"])
 
 
-def _can_be_combined(features: set[str]) -> bool:
-    is_refused = any({*pair.split()} <= features for pair in _APART)
-    return not is_refused and ("limit" in features or "cost" not in features)
+def _limited(features: Iterable[str]) -> list[tuple[str, ...]]:
+    """Return the features of a task without a limit, and of one with each set of limits among these."""
+    return [(), ("limit",), *(("limit", name) for name in features if name in SETS)]
+
+
+def _combined(features: list[str]) -> list[tuple[str, ...]]:
+    """Return the features of each Python task of a day."""
+    used = [name for name in TASK_SETTINGS if name in features]
+    settings = (each for count in range(len(used) + 1) for each in combinations(used, count))
+    tasks = [first + second for first, second in product(settings, _limited(features) if "limit" in features else [()])]
+    tasks += _limited(SETS) if "sets" in features else ()
+    return [names for names in dict.fromkeys(tasks) if not any({*pair.split()} <= {*names} for pair in _APART)]
 
 
 def note_sending(ledger: Ledger, planned: Planned) -> None:
@@ -128,17 +131,15 @@ class Site:
             self._add_celery(url)
         self.app: leveret.App = self.celery.leveret if self.celery else leveret.App(url)
         self.apps = [self.app]
-        self._add_tasks([name for name in TASK_SETTINGS if name in features])
+        self._add_tasks(features)
         if "digest" in features:
             self._add_digest()
-        if "seat" in features:
-            self._add_seat()
         if "native" in features:
             self._add_native()
         if "django" in features:
             self._add_django(url)
 
-    def _add_tasks(self, used: list[str]) -> None:
+    def _add_tasks(self, features: list[str]) -> None:
         def work(name: str, planned: dict[str, Any], tokens: int = 1, tenant: int = 0, document: Any = None) -> str:
             del tokens, tenant, document  # for limits and filters
             return self.work(name, planned)
@@ -161,17 +162,14 @@ class Site:
                 await self._pass_async(max(job["seconds"] for job in jobs))
             return results
 
-        for names in (each for count in range(len(used) + 1) for each in combinations(used, count)):
-            if _can_be_combined({*names}):
-                settings = {key: value for name in names for key, value in TASK_SETTINGS[name](self.ledger).items()}
-                kind, handlers = (
-                    (self.app.batch_task, (call, call_async))
-                    if "batch" in names
-                    else (self.app.task, (work, work_async))
-                )
-                kind(name=task_name(names), queue=QUEUES[0], backoff=BACKOFF, **settings)(
-                    handlers["coroutine" in names]
-                )
+        for names in _combined(features):
+            settings = {"limit": [LIMITS[name] for name in limits_of(names)]} if "limit" in names else {}
+            for name in TASK_SETTINGS.keys() & names:
+                settings |= TASK_SETTINGS[name](self.ledger)
+            kind, handlers = (
+                (self.app.batch_task, (call, call_async)) if "batch" in names else (self.app.task, (work, work_async))
+            )
+            kind(name=task_name(names), queue=QUEUES[0], backoff=BACKOFF, **settings)(handlers["coroutine" in names])
         for queue in QUEUES[1:]:
             self.app.task(name=queue, queue=queue)(work)  # workers read the queues of their tasks
 
@@ -181,17 +179,13 @@ class Site:
             with self.call(jobs) as results:
                 return results
 
-    def _add_seat(self) -> None:
-        limit = leveret.at_most(LIMITS["seats"], header="customer", until="end", name="seats")
-
-        @self.app.task(name="seat", queue=QUEUES[0], limit=limit)
-        def seat(name: str, planned: dict[str, Any]) -> str:
-            return self.work(name, planned)
-
     def _add_native(self) -> None:
-        @self.app.native(name="native")
-        def native(name: str, seconds: float, fails: int) -> str:
+        def native(name: str, seconds: float, fails: int, tokens: int) -> str:
             raise NotImplementedError
+
+        for names in _limited(SETS.keys() - ONLY_PYTHON):
+            self.app.native(name=task_name(["native", *names]))(native)
+            self.app.native(name=task_name(["native", "strict", *names]), ordered="strict", key="name")(native)
 
     def _add_celery(self, url: str) -> None:
         from leveret.celery import Celery  # noqa: PLC0415 - only days that use it take the time
@@ -316,12 +310,15 @@ class Site:
             if "undo" in features:
                 keep("undo", self._charge_or_undo(name, effect))
             if "children" in features:
-                keep("children", self._run_children([with_load(each, features) for each in planned["children"]]))
+                keep(
+                    "children",
+                    self._run_children([with_load(each, features) for each in planned["children"]], features),
+                )
             if "sleep" in features:
                 keep("paid by", self._pay_in_time(name, effect))
                 self._sleep(name)
                 keep("sleep", None)
-            if "receive" in features:
+            if "receive" in features or ("letter" in features and not (self._folder / ANSWERED).exists()):
                 keep("told", job.receive("go"))
             (self._pass_long if "long" in features else self._pass)(planned["seconds"])
             if "steps" in features:
@@ -378,18 +375,19 @@ class Site:
         with suppress(leveret.TimedOut), job.timeout("pause", 0.3):
             job.sleep("sleep", 86_400)
 
-    def _run_children(self, children: list[Planned]) -> list[str]:
-        def calls() -> Iterator[Any]:
-            for child in children:
+    def _run_children(self, children: list[Planned], features: list[str]) -> list[str]:
+        def calls(group: list[Planned]) -> Iterator[Any]:
+            for child in group:
                 note_sending(self.ledger, child)
                 yield (
                     self.app.tasks[task_name(child["features"])].options(**child["options"]).args(child["name"], child)
                 )
 
-        started = leveret.current_job().start("children", calls())
+        groups = [[child] for child in children] if "campaign" in features else [children]
+        started = [leveret.current_job().start(f"children {n}", calls(group)) for n, group in enumerate(groups)]
         for child in children:
             self.ledger.note("sent", child["name"], id=None)
-        ends = list(started.ends())
+        ends = [end for group in started for end in group.ends()]
         for child, end in zip(children, ends, strict=True):
             self.ledger.note("saw", child["name"], by="parent", state=end.state)
         return [end.job.id for end in ends]

@@ -34,6 +34,8 @@ class Code(NamedTuple):
     limit: int = 0
     limit_name: str = "limit{}"
     """It stays when the task is renamed."""
+    further: int = 0
+    """How many further limits it has: one job at a time for each key, and then a rate that all such tasks share."""
     ordered: bool = False
     strict: bool = False
     unique: bool = False
@@ -43,6 +45,11 @@ class Code(NamedTuple):
     """What a workflow does between its first step and its wait: "nothing", "step" or "child"."""
     version: int = 0
     """Of a workflow. Version 2 has one more step."""
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether it has any limit."""
+        return bool(self.limit or self.further)
 
     @property
     def is_workflow(self) -> bool:
@@ -59,9 +66,10 @@ class Change(NamedTuple):
     needs: str = ""
     """What the set-up must have."""
     beside: str = ""
-    """A field that is true in both releases."""
+    """A field that has its value of BESIDE in both releases."""
 
 
+BESIDE = {"strict": True, "limit": 2, "further": 2}
 CHANGES = {
     "a task is added": Change("name", "", "task{}"),
     "a task is removed": Change("name", "task{}", ""),
@@ -80,6 +88,12 @@ CHANGES = {
     "a limit comes": Change("limit", 0, 1, "sql"),
     "a limit goes": Change("limit", 1, 0, "sql"),
     "a limit is lowered": Change("limit", 2, 1, "sql"),
+    "a second limit comes": Change("further", 0, 1, "sql", "limit"),
+    "a second limit goes": Change("further", 1, 0, "sql", "limit"),
+    "a third limit comes": Change("further", 1, 2, "sql", "limit"),
+    "two limits go": Change("further", 2, 0, "sql"),
+    "one of three limits goes": Change("limit", 1, 0, "sql", "further"),
+    "one of three limits is lowered": Change("limit", 2, 1, "sql", "further"),
     "ordering comes": Change("ordered", old=False, new=True),
     "ordering goes": Change("ordered", old=True, new=False),
     "strict order comes": Change("strict", old=False, new=True, needs="sql"),
@@ -125,13 +139,15 @@ def _plan_task(chance: Random, number: int, has: set[str]) -> tuple[list[str], t
     """Choose one or two changes, and some settings that both releases have."""
     possible = [name for name, change in CHANGES.items() if {*change.needs.split()} <= has]
     plain = [name for name in possible if not CHANGES[name].beside]
+    first = chance.choice(possible)  # it stays, or changes that fit few settings would be rare
     while True:
         stays = {CHANGES[name].field: CHANGES[name].old for name in chance.sample(plain, 5) if CHANGES[name].old}
-        chosen = {CHANGES[name].field: name for name in chance.sample(possible, chance.choice((1, 2)))}
-        stays |= {CHANGES[name].beside: True for name in chosen.values() if CHANGES[name].beside}
+        chosen = {CHANGES[name].field: name for name in (*chance.sample(possible, chance.randrange(2)), first)}
+        stays |= {field: BESIDE[field] for name in chosen.values() if (field := CHANGES[name].beside)}
         old = Code(**stays | {field: CHANGES[name].old for field, name in chosen.items()})
         new = old._replace(**{field: CHANGES[name].new for field, name in chosen.items()})
-        if not any(code.ordered and (code.strict or code.limit or code.is_workflow) for code in (old, new)):  # refused
+        is_refused = any(code.ordered and (code.strict or code.is_limited or code.is_workflow) for code in (old, new))
+        if not is_refused:
             old, new = (Code(*(v.format(number) if isinstance(v, str) else v for v in code)) for code in (old, new))
             return [*chosen.values()], (old, new)
 

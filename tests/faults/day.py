@@ -21,6 +21,7 @@ from faults.application import note_sending, task_name, with_load
 from faults.asking import WAYS, answers
 from faults.deploy_rules import RULE, WORDS
 from faults.ledger import Entry, ledger_of
+from faults.limits import has_cost
 from faults.lives import FINISHED, Story
 from faults.plan import LOOK_ALIKES, NATIVE_QUEUE, NEXT_WEEK, QUEUES, make_plan
 from faults.rules import COUNTED, RULES, Breach, Verdict, check_rest, judge
@@ -79,10 +80,12 @@ class Day(ABC):
         self.slack = slack
         self.app = site.app
         self.ledger = site.ledger
-        self.queues = [*QUEUES, *([NATIVE_QUEUE] if "native" in plan.features else [])]
+        self.queues = [*QUEUES, *([NATIVE_QUEUE] if "native" in plan.declared else [])]
         self.sends: list[list[Sent]] = []
         self.paused: set[str] = set()
         self.with_tenants: list[Job] = []
+        self.evening: list[Callable[[], object]] = []
+        """What operators do at the day's end, when no queue is paused any more."""
         self._without_ids: list[Sent] = []
         self._now = 0.0
         self._agenda: list[tuple[float, int, Callable[[], object]]] = []
@@ -93,6 +96,10 @@ class Day(ABC):
     @abstractmethod
     def wait(self, seconds: float) -> None:
         """Let time pass."""
+
+    @abstractmethod
+    def wait_for(self, is_there: Callable[[Story], object]) -> None:
+        """Wait until the ledger says something, or no job runs any more."""
 
     @abstractmethod
     def stand_still(self, *, last: bool = False) -> None:
@@ -140,6 +147,8 @@ class Day(ABC):
         """End the waits that only an operator can end, and let all jobs finish."""
         self.tell([job for job in self.jobs if "receive" in job.features])
         self.cancel([job for job in self.jobs if "next_week" in job.features])
+        for do in self.evening:
+            do()
         self.stand_still(last=True)
 
     # Senders
@@ -176,17 +185,17 @@ class Day(ABC):
         return sent
 
     def _sender(self, job: Job) -> Any:
-        return self.app.tasks["native" if "native" in job.features else task_name(job.features)].options(**job.options)
+        return self.app.tasks[task_name(job.features)].options(**job.options)
 
     def _arguments(self, job: Job, **changes: Any) -> tuple[Any, ...]:
         if "native" in job.features:
-            return job.name, job.seconds, job.fails
+            return job.name, job.seconds, job.fails, job.tokens
         planned = with_load(asdict(job), job.features) | changes
         if "batch" in job.features:
             return (planned,)
         if "tenant" in job.features and not job.by_keywords:
             return job.name, planned, job.tokens, *LOOK_ALIKES[job.look_alike]
-        return (job.name, planned, job.tokens) if "cost" in job.features else (job.name, planned)
+        return (job.name, planned, job.tokens) if has_cost(job.features) else (job.name, planned)
 
     def _send_in_transaction(self, jobs: Sequence[Job]) -> list[Sent]:
         import psycopg  # noqa: PLC0415 - only days that use it take the time

@@ -89,7 +89,7 @@ class DeployDay(RealDay):
             "send_many": chance.random() < 0.5 and not code.unique,
             "order": code.ordered,
             "strict": code.strict,
-            "limit": any(each.limit for each in codes),
+            "limit": any(each.is_limited for each in codes),
             "receive": code.is_workflow,
             MISFIT: any(refusal(code, each) == DEAD for each in codes),
         }

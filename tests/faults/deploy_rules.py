@@ -169,14 +169,17 @@ def check_versions(task: Task) -> Iterator[Breach]:
 
 
 def check_limit(task: Task) -> Iterator[Breach]:
-    """Check the limit among jobs that were sent after the rollout. Earlier ones keep the permits that they have."""
+    """Check the limits among jobs that were sent after the rollout. Earlier ones keep the permits that they have."""
     for deployed in task.story.others["deployed"]:
         most = task.codes[deployed.release].limit or math.inf
         lives = [life for life in filter(_is_undisturbed, task.lives) if life.planned.time > deployed.time]
         settled = min((each.time for each in task.story.others["settled"]), default=math.inf)  # then both releases run
         runs = [(life, run) for life in lives for run in life.runs if run.began < settled]
         for life, run in runs:
-            if sum(other.began <= run.began < other.left for _, other in runs) > most:
+            keys = [each.planned.options["key"] for each, other in runs if other.began <= run.began < other.left]
+            if task.codes[deployed.release].further and keys.count(life.planned.options["key"]) > 1:
+                yield Breach(RULE, life.name, "it ran together with another job of its key")
+            elif len(keys) > most:
                 yield Breach(RULE, life.name, f"it ran above the limit of {most}")
 
 

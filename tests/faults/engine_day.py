@@ -11,9 +11,11 @@ from faults.application import Site
 from faults.day import Day
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
 
     from faults.day import Sent
+    from faults.lives import Story
     from faults.plan import Plan
 
 EVENING = 60
@@ -50,6 +52,11 @@ class EngineDay(Day):
         for name in [name for name, result in self._chains.items() if result.ready()]:
             result = self._chains.pop(name)
             self.note_end(name, "succeeded" if result.successful() else "", result.result)
+
+    def wait_for(self, is_there: Callable[[Story], object]) -> None:
+        """Let all that can run do so, unless the ledger says it already."""
+        if not is_there(self.story()):
+            self.wait(EVENING)
 
     def _has_ended(self, job: Sent) -> bool:
         try:

@@ -42,8 +42,8 @@ def live_beside_others(day: RealDay) -> None:
             with suppress(leveret.NotFound):
                 yield from all_jobs(app, queue=name, **filters)
 
-    def limits(app: leveret.App) -> Iterator[leveret.LimitInfo]:
-        return (each for each in all_limits(app) if each.name != LIMIT)
+    def limits(app: leveret.App, name: str | None = None) -> Iterator[leveret.LimitInfo]:
+        return (each for each in all_limits(app, name) if each.name != LIMIT)
 
     with mock.patch.multiple(leveret.App, jobs=jobs, limits=limits), mock.patch.dict(WAYS):
         del WAYS["the SQL view"]  # it parses every job of the broker

@@ -11,8 +11,8 @@ from collections import defaultdict
 from itertools import combinations
 from typing import TYPE_CHECKING, NamedTuple
 
+from faults.limits import LIMITS, limits_of
 from faults.lives import CUT_OFF, MISFIT, REWIND
-from faults.plan import LIMITS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -110,11 +110,11 @@ def _rewound(story: Story) -> float:
 def numbers(story: Story, limit: str, key: str | None, since: float, until: float) -> set[int]:
     """Return the numbers that a key may have had between two times."""
     stored: dict[str | None, int | None] = {}
-    found = {LIMITS[limit]}
+    found = {LIMITS[limit].most}
     for change in story.others["set"]:
         if change.limit == limit and change.since < until:
             stored[change.key] = change.most
-            found = {stored.get(key) or stored.get(None) or LIMITS[limit], *(found if change.time > since else ())}
+            found = {stored.get(key) or stored.get(None) or LIMITS[limit].most, *(found if change.time > since else ())}
     return found
 
 
@@ -130,34 +130,75 @@ class Hold(NamedTuple):
 def _holds(life: Life, limit: str, key: str | None) -> Iterator[Hold]:
     runs = [run for run in life.runs if run.left < _rewound(life.story) and not _may_be_stale(life, run)]
     spans = [(run.began, run.left) for run in runs]
-    if limit == "seats" and runs and not life.times_of("replay"):
+    if LIMITS[limit].until and runs and not life.times_of("replay"):
         spans = [(runs[0].began, runs[-1].left)]
     for began, left in spans:
-        cost = life.planned.tokens if limit == "tokens" else 1
+        cost = life.planned.tokens if LIMITS[limit].cost else 1
         # A job whose cost is above the number takes all permits that there are at that time.
         if cost := min(cost, *numbers(life.story, limit, key, life.planned.time, began)):
             yield Hold(life, began, left, cost)
 
 
-def _limited(story: Story) -> dict[tuple[str, str | None], list[Life]]:
-    """Return the jobs of each limit and key. deploy_rules.py has the tasks that change."""
+def _limited(story: Story, *, rates: bool) -> dict[tuple[str, str | None], list[Life]]:
+    """Return the jobs of each key: of rates, or of the other limits. deploy_rules.py has the tasks that change."""
     found = defaultdict(list)
     for life in story.lives.values():
-        if customer := life.planned.options.get("headers", {}).get("customer"):
-            limit = "seats" if "seat" in life.planned.features else "permits"
-            found[("tokens", None) if "cost" in life.planned.features else (limit, customer)].append(life)
+        if headers := life.planned.options.get("headers"):
+            for limit in limits_of(life.planned.features):
+                if bool(LIMITS[limit].per) == rates:
+                    found[limit, headers.get(LIMITS[limit].header)].append(life)
     return found
 
 
 def jobs_above_limits(story: Story) -> Iterator[tuple[str, str]]:
     """Check the jobs that run together. The last of their permits was given after all of them were sent."""
-    for (limit, key), lives in _limited(story).items():
+    for (limit, key), lives in _limited(story, rates=False).items():
         holds = [hold for life in lives for hold in _holds(life, limit, key)]
         for hold in holds:
             together = [other for other in holds if other.began <= hold.began < other.left]
             most = max(numbers(story, limit, key, max(each.life.planned.time for each in together), hold.began))
             if (used := sum(each.cost for each in together)) > most:
                 yield hold.life.name, f"with it, jobs had {used} {limit} of {most}"
+
+
+def _has_used_its_permits(life: Life) -> bool:
+    """Tell whether the store has certainly heard of a job's first start, or of a repeat with the same permits."""
+    return not life.faults or (not life.actions and any(state == "succeeded" for _, state, _ in life.ends))
+
+
+def jobs_above_rates(story: Story) -> Iterator[tuple[str, str]]:
+    """Check first starts. A start lies between the job's send and its entry, however late a handler writes that."""
+    for (limit, key), lives in _limited(story, rates=True).items():
+        if "processes" not in story.day.has and limit != "quota":  # the ledger does not have the engine's clock
+            continue
+        starts = [hold for life in filter(_has_used_its_permits, lives) for hold in [*_holds(life, limit, key)][:1]]
+        starts.sort(key=lambda start: start.began)
+        for since in {start.life.planned.time for start in starts}:
+            used = 0
+            for start in (each for each in starts if each.life.planned.time >= since):
+                used += start.cost
+                spans = 1 + int((start.began - since) / LIMITS[limit].per)
+                if used > spans * (most := max(numbers(story, limit, key, since, start.began))):
+                    yield start.life.name, f"with it, jobs used {used} of {limit} in {spans} spans of {most}"
+
+
+def served(story: Story, names: list[str], until: float = math.inf) -> int:
+    """Count the runs of jobs up to a time. A job that may have ended without a run counts as one."""
+
+    def may_have_ended(life: Life) -> bool:
+        times = [*(each.time for each in life.actions), *(time for time, _, _ in life.ends)]
+        return life.accepted == math.inf or any(time < until for time in times)
+
+    lives = [story.lives[name] for name in names]
+    return sum(sum(run.began < until for run in life.runs) or may_have_ended(life) for life in lives)
+
+
+def blocked_jobs(story: Story) -> Iterator[tuple[str, str]]:
+    """Check that jobs have run while others waited for something that only the operator gives, and gives later."""
+    for expected in story.others["expected"]:
+        if served(story, expected.jobs, expected.time) < expected.least:
+            name = next(name for name in expected.jobs if not served(story, [name], expected.time))
+            yield name, f"it does not start, although {expected.why}"
 
 
 def wrong_permits(story: Story) -> Iterator[tuple[str, str]]:

@@ -19,6 +19,9 @@
 | set | an operator, after `set_limit` or `reset_limit` | `limit`, `key`, `since`; `most`: None for a reset |
 | seats | an operator, from `app.limits()` | `key`, `most`, `running`, `waiting` |
 | lined up | an operator who has seen jobs parked behind a single permit | `jobs` |
+| held back | an operator who has seen children parked, before cancelling their parent | `jobs` |
+| expected | an operator who has waited until jobs ran, or no job ran any more | `jobs`, `why`; `least`: how many |
+| stops | an operator, before asking a worker to stop | `worker` |
 | fault | whoever breaks something | `name`, `kind`; if it is partial, `spared`: the other workers |
 | cut off | the same, when one worker loses a server | `worker`, `part`; `notice`: seconds until that must be noticed |
 | pulse | the day, up to four times a second | `healthy`: the processes of each such worker; `paused`: queues |
@@ -48,6 +51,10 @@ LEDGER = "ledger"
 """The file in the day's folder."""
 HOLD = "hold"
 """While this file exists, no handler returns."""
+ANSWERED = "answered"
+"""Until this file exists, jobs with the feature "letter" wait for a value."""
+GATES = "gates"
+"""This file exists if the set-up has limits. Otherwise a worker would refuse the limited tasks of native.cpp."""
 LONG = "long"
 """While this file exists, jobs with the feature "long" take time, and do not return in the worker that it names."""
 

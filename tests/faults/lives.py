@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import TYPE_CHECKING
 
+from faults.limits import holds_rates
 from faults.plan import NEXT_WEEK
 
 if TYPE_CHECKING:
@@ -51,6 +52,8 @@ class Run:
     how: str = ""
     advanced: bool = False
     """Whether it was the first to pass some step. Its failure may then use up no retry."""
+    uncharged: bool = False
+    """Whether it may have raised `RetryAfter` in a stopping worker, which uses up no retry."""
     others: int = 0
     """How many other jobs were in its call of a batch task."""
     shared: bool = False
@@ -108,6 +111,10 @@ class Life:
             runs[each.run].shared = getattr(each, "shared", False)
         for each in {each.step: each for each in reversed(self.entries["kept"])}.values():
             runs[each.run].advanced = True
+        stopped, is_off = {each.worker for each in self.story.others["stops"]}, False
+        for run in runs.values() if holds_rates(self.planned.features) else ():
+            run.uncharged = is_off or run.worker in stopped
+            is_off = run.uncharged and "batch" in self.planned.features  # a call counts the attempts itself
         return list(runs.values())
 
     @cached_property
@@ -188,7 +195,7 @@ class Life:
             return {"running"}
         waiting |= {"parked"} if self.may_catch else set()  # for its children
         if self.has_failed_for_good(runs[-1]):
-            return {"dead"} | (waiting if runs[-1].advanced or self.may_catch else set())
+            return {"dead"} | (waiting if runs[-1].advanced or runs[-1].uncharged or self.may_catch else set())
         return {"returned": {"succeeded"}, "waits": {"parked", "queued"}}.get(runs[-1].how, waiting)
 
 

@@ -1,4 +1,4 @@
-/// The C++ side of a day. As a plugin it has a task that writes the ledger, as application.py does. As a program it
+/// The C++ side of a day. As a plugin it has tasks that write the ledger, as application.py does. As a program it
 /// prints the states of jobs: `native URL ID...`.
 #include <fcntl.h>
 #include <unistd.h>
@@ -9,6 +9,7 @@
 #include <iostream>
 #include <leveret/producer.hpp>
 #include <leveret/worker.hpp>
+#include <map>
 #include <stdexcept>
 #include <string>
 #include <thread>
@@ -28,7 +29,8 @@ void note(const std::string& what, const std::string& job, const std::string& fi
 
 bool exists(const std::string& file) { return access(file.c_str(), F_OK) == 0; }
 
-std::string work(leveret::context& context, const std::string& name, double seconds, std::uint32_t fails) {
+std::string work(leveret::context& context, const std::string& name, double seconds, std::uint32_t fails,
+                 std::uint32_t /*tokens*/) {
   static std::atomic<int> runs{0};
   const std::string process = std::to_string(getpid());
   const std::string run = R"("run":")" + process + "-" + std::to_string(++runs) + "\"";
@@ -43,9 +45,39 @@ std::string work(leveret::context& context, const std::string& name, double seco
   return name;
 }
 
+/// As in limits.py, by the ends of their tasks' names.
+std::map<std::string, std::vector<leveret::at_most>> sets_of_limits() {
+  using leveret::at_most;
+  if (!exists("gates")) return {{"", {}}};
+  const at_most permits = at_most(2).header("customer").name("permits");
+  const at_most tokens = at_most(12).cost("tokens").name("tokens");
+  const at_most rate = at_most(36).per(std::chrono::milliseconds(100)).cost("tokens").name("tokens");
+  const at_most machines = at_most(3).name("machines");
+  const at_most calls = at_most(3).per(std::chrono::milliseconds(200)).header("customer").name("calls");
+  const at_most documents = at_most(1).header("document").name("documents");
+  const at_most quota = at_most(2).per(std::chrono::hours(24)).header("customer").name("quota");
+  return {{"", {}},
+          {"-limit", {permits}},
+          {"-limit-cost", {rate, tokens}},
+          {"-limit-machine", {machines, permits}},
+          {"-limit-fair", {rate, permits}},
+          {"-limit-document", {machines, documents, calls}},
+          {"-limit-call", {calls}},
+          {"-limit-import", {quota, permits}},
+          {"-limit-export", {quota, calls}}};
+}
+
 }  // namespace
 
-LEVERET_TASKS(tasks) { tasks.add("native", work); }
+LEVERET_TASKS(tasks) {
+  using leveret::arg;
+  for (const auto& [end, limits] : sets_of_limits()) {
+    for (const char* const begin : {"native", "native-strict"}) {
+      auto task = tasks.add(begin + end, work, arg("name"), arg("seconds"), arg("fails"), arg("tokens"));
+      for (const leveret::at_most& limit : limits) task.limit(limit);
+    }
+  }
+}
 
 int main(int argc, char** argv) try {
   const std::vector<std::string> words(argv + 1, argv + argc);

@@ -10,6 +10,8 @@ from itertools import product
 from random import Random
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from faults.limits import CROWDED, PERMITS, TOKENS, has_cost
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
@@ -19,17 +21,21 @@ SECONDS = 6.0
 """The time in which a day's steps begin."""
 NEXT_WEEK = 7 * 86_400
 """The delay of jobs that stay scheduled until they are cancelled."""
-PERMITS = 2
-TOKENS = 12
-"""The limit of jobs with a cost."""
-LIMITS = {"permits": PERMITS, "tokens": TOKENS, "seats": 2}
-"""The numbers in the code. A job with the feature "seat" keeps its permit until its end."""
 CUSTOMERS = ("acme", "zenith")
-"""The keys of the limit "permits"."""
+DOCUMENTS = ("offer", "invoice", "contract")
+"""These and the customers are the keys of limits."""
 CHATS = ("chat0", "chat1")
 """The keys of jobs in strict order."""
-BROUGHT = {"a waiting batch": "digest", "change a plan": "seat", "line up": "seat", "a chat": "strict"}
-"""The actions whose own jobs need the task of a feature."""
+BROUGHT = {
+    "a waiting batch": "digest",
+    "change a plan": "sets",
+    "line up": "sets",
+    "a crowd": "sets native",
+    "use up a quota": "sets native",
+    "cancel a campaign": "sets",
+    "a chat": "strict native",
+}
+"""The actions whose own jobs need the tasks of features. "sets" stands for a plain task with each set of limits."""
 CALL = 8
 """The most jobs in a call of a batch task."""
 TENANT = 17
@@ -105,24 +111,30 @@ class Feature(NamedTuple):
     """The feature, further up in the table, without which it makes no sense."""
 
 
+def keys_of_limits(chance: Random) -> dict[str, str]:
+    """Return the headers of a limited job."""
+    return {"customer": chance.choices(CUSTOMERS, (3, 1))[0], "document": chance.choice(DOCUMENTS)}
+
+
 _WORKFLOW = "steps undo children sleep receive catch"
-_OTHER_TASKS = "celery chain django native"
+_FRAMEWORKS = "celery chain django"
+_OTHER_TASKS = f"{_FRAMEWORKS} native"
 FEATURES = {
     "send_many": Feature(0.55, days=1),
     "threads": Feature(0.5, excludes="send_many", most=60),
     "celery": Feature(0.15, needs="store", excludes="send_many", most=30, days=0.3),
     "chain": Feature(0.15, needs="sql", excludes="send_many celery", most=4, days=0.3),
     "django": Feature(0.25, needs="store processes", excludes="send_many celery chain", most=20, days=0.15),
-    "native": Feature(0.2, lambda *_: {"queue": NATIVE_QUEUE}, "processes", "celery chain django", days=0.4),
+    "native": Feature(0.2, needs="processes", excludes=_FRAMEWORKS, days=0.4),
     "order": Feature(
         0.2, lambda chance, _: {"queue": QUEUES[0], "key": chance.randrange(3)}, "", _OTHER_TASKS, 40, days=0.25
     ),
-    "strict": Feature(0.45, lambda chance, _: {"key": chance.choice(CHATS)}, "sql", f"{_OTHER_TASKS} order", 10, 0.5),
+    "strict": Feature(0.45, lambda chance, _: {"key": chance.choice(CHATS)}, "sql", f"{_FRAMEWORKS} order", 10, 0.5),
     "limit": Feature(
-        0.3,
-        lambda chance, _: {"queue": QUEUES[0], "headers": {"customer": chance.choices(CUSTOMERS, (3, 1))[0]}},
+        0.5,
+        lambda chance, _: {"queue": QUEUES[0], "headers": keys_of_limits(chance)},
         "sql",
-        f"{_OTHER_TASKS} order",
+        f"{_FRAMEWORKS} order",
         30,
         days=0.5,
     ),
@@ -136,7 +148,12 @@ FEATURES = {
     "ended": Feature(0.4, excludes=_OTHER_TASKS),
     "payment": Feature(0.4, excludes=_OTHER_TASKS),  # its task has max_crashes=1
     "max_crashes": Feature(0.2, lambda *_: {"max_crashes": 1}, excludes="celery chain django payment"),
-    "cost": Feature(0.6, needs="sql", most=30, requires="limit"),  # its failures hold the rate
+    "lasting": Feature(0.3, needs="sql", excludes="native", requires="limit"),
+    **{
+        name: Feature(0.35, needs="sql", excludes=" ".join(CROWDED), requires="limit")
+        for name in CROWDED
+        if name != "lasting"
+    },
     "batch": Feature(0.4, excludes=f"{_OTHER_TASKS} {_WORKFLOW} order strict payment max_crashes", days=0.5),
     "priority": Feature(
         0.3, lambda chance, _: {"priority": chance.choice(("high", "low"))}, excludes="celery chain django order strict"
@@ -224,7 +241,8 @@ class Plan:
     @property
     def declared(self) -> list[str]:
         """The features for which its application has tasks."""
-        return self.features + [feature for action, feature in BROUGHT.items() if action in self.actions]
+        brought = [name for action, names in BROUGHT.items() if action in self.actions for name in names.split()]
+        return self.features + [name for name in brought if name != "native" or "processes" in self.has]
 
 
 def _features(chance: Random, of_day: Iterable[str]) -> list[str]:
@@ -259,10 +277,12 @@ def plan_send(chance: Random, name: str, plan: Plan, work: float, wanted: Iterab
         job = Job(f"{name}-{number}", features, {"queue": queue, "max_retries": RETRIES}, seconds)
         for feature in features:
             job.options |= FEATURES[feature].options(Random(seed), job.name)
+        if "native" in features:
+            job.options["queue"] = NATIVE_QUEUE
         if "failures" in features and chance.random() > 1 - max(0.05, min(0.5, 4 / count)):
             job.fails = chance.choice((1, 1, 2, RETRIES + 1))
             job.spoils = "batch" in features and chance.random() > 0.4
-        if "cost" in features:
+        if has_cost(features):
             job.tokens = chance.choice((0, 1, 2, 5, TOKENS))
         if "tenant" in features:
             job.look_alike, job.by_keywords = chance.randrange(len(LOOK_ALIKES)), chance.random() < 0.3
@@ -275,6 +295,7 @@ def plan_send(chance: Random, name: str, plan: Plan, work: float, wanted: Iterab
 def plan_targets(chance: Random, name: str, plan: Plan, *wanted: str) -> tuple[Job, ...]:
     """Plan a few jobs for an aimed kill. They have no feature that would keep them from starting soon."""
     prompt = {"send_many", "strict", "limit", "steps", "ended", "payment", "max_crashes", "priority", "ignore_result"}
+    prompt |= {*CROWDED} - {"lasting"}
     jobs = plan_send(chance, name, replace(plan, features=[f for f in plan.features if f in prompt]), 0.3, wanted)[:6]
     for job in jobs:
         job.options |= {"key": name} if "strict" in job.features else {}

@@ -23,13 +23,13 @@ from faults.asking import NATIVE, WAYS, answers
 from faults.brokers import FaultyHost, FaultyPair, FaultyPostgres, FaultyRabbit, FaultyRedis, FaultySqlite
 from faults.cast import Actor, children_of
 from faults.day import Day
-from faults.ledger import HOLD, LEDGER, Entry
+from faults.ledger import GATES, HOLD, LEDGER, Entry
 from faults.lives import Story
 from faults.plan import NETWORKS
 from faults.progress import PULSE
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
     from pathlib import Path
 
     from faults.brokers import FaultyBroker
@@ -75,6 +75,8 @@ class RealDay(Day):
         """Prepare it, with a broker that runs."""
         super().__init__(plan, folder, Site(folder, broker.direct_url, plan.declared), slack)
         (folder / SETTINGS).write_text(json.dumps({"url": broker.url, "features": plan.declared}))
+        if "sql" in plan.has:
+            (folder / GATES).touch()
         self.url = broker.direct_url
         self.broker = broker
         self.workers: list[Actor] = []
@@ -116,6 +118,15 @@ class RealDay(Day):
         """Sleep."""
         time.sleep(seconds)
 
+    def wait_for(self, is_there: Callable[[Story], object]) -> None:
+        """Count the time without any run in pulses, of which a busy machine makes fewer."""
+        began, patience = time.monotonic(), self.patience()
+        while not is_there(story := self.story()):
+            moved = max([began, *(each.time for each in story.entries if each.what in {"began", "left", "fault"})])
+            if PULSE * sum(pulse.since > min(moved, began + RESTLESS) for pulse in self.pulses) > patience:
+                return
+            self.doze()
+
     def doze(self) -> None:
         """Sleep for a second without asking for states, which would make long waits costly."""
         with self._asking:
@@ -147,7 +158,7 @@ class RealDay(Day):
     def programs(self) -> list[str]:
         """Return the apps and plugins that a worker loads."""
         apps = [f"faults.application:app{n}" for n in range(len(self.site.apps))]
-        return apps + ([str(compiled(NATIVE))] if "native" in self.plan.features else [])
+        return apps + ([str(compiled(NATIVE))] if "native" in self.plan.declared else [])
 
     def start_worker(self, url: str = "") -> Actor:
         """Start a worker, which is started again whenever it exits. `url` replaces that of the other workers."""
@@ -168,6 +179,7 @@ class RealDay(Day):
 
     def stop_worker(self, worker: Actor) -> None:
         """Ask a worker to stop."""
+        self.ledger.note("stops", worker=worker.pid)
         self.workers.remove(worker)
         self._stopping.append(worker)
         worker.dismiss()

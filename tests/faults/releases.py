@@ -103,7 +103,9 @@ def _handler(site: Site, code: Code, release: int) -> Callable[..., str]:
 def declare(site: Site, code: Code, release: int) -> Any:
     """Add a task to the site's app, and return it."""
     settings = {"name": code.name, "queue": code.queue, "max_retries": code.retries, "backoff": BACKOFF}
-    settings |= {"limit": leveret.at_most(code.limit, name=code.limit_name)} if code.limit else {}
+    further = [leveret.at_most(1, key="key", name=f"{code.limit_name}-keys"), leveret.at_most(5, per=0.1, name="all")]
+    limits = further[: code.further] + ([leveret.at_most(code.limit, name=code.limit_name)] if code.limit else [])
+    settings |= {"limit": limits} if limits else {}
     settings |= {"ordered": True, "key": "key"} if code.ordered else {}
     settings |= {"ordered": "strict", "key": "key"} if code.strict else {}
     settings |= {"unique_until": "end", "idempotency_key": "key"} if code.unique else {}

@@ -13,7 +13,14 @@ from itertools import combinations, pairwise
 from typing import TYPE_CHECKING, NamedTuple
 
 from faults.flow_checker import Line, check_steps
-from faults.gate_rules import jobs_above_limits, overtaken_jobs, wrong_permits, wrong_priorities
+from faults.gate_rules import (
+    blocked_jobs,
+    jobs_above_limits,
+    jobs_above_rates,
+    overtaken_jobs,
+    wrong_permits,
+    wrong_priorities,
+)
 from faults.lives import CUT_OFF, REWIND, STATES, UNFINISHED, Story
 from faults.progress import late_jobs
 
@@ -192,7 +199,8 @@ def _repeats(life: Life) -> Iterator[tuple[list[Run], Run]]:
     for count, run in enumerate(life.runs[1:], 1):
         last = life.runs[count - 1]
         is_counted = run.attempt > last.attempt and not life.has_failed_for_good(last)
-        is_retry = last.how == "raised" and (is_counted or last.advanced)
+        repeats_no_step = life.starts_once and not last.retries and not life.may_catch
+        is_retry = last.how == "raised" and (is_counted or last.uncharged or (last.advanced and not repeats_no_step))
         if any(last.began < time < run.began for time in replays):
             continue
         if may_catch and last.how == "raised" and not is_retry:  # a caught cancellation resets the count, once
@@ -223,7 +231,7 @@ def check_runs(life: Life) -> Iterator[Breach]:
 def check_calls(life: Life) -> Iterator[Breach]:
     """Check that a job runs alone after a failed call has used up its retries. `check_reasons` notices its death."""
     for last, run in pairwise(life.runs):
-        is_extra = last.shared and last.attempt >= last.retries and not life.times_of("replay")
+        is_extra = last.shared and last.attempt >= last.retries and not last.uncharged and not life.times_of("replay")
         if is_extra and run.others and life.story.is_calm(run.began):
             yield Breach(1, life.name, f"it had no retry left, and ran with {run.others} other jobs", time=run.began)
 
@@ -495,10 +503,17 @@ def check_cancel_all(life: Life) -> Iterator[Breach]:
                 yield Breach(3, life.name, "it went on without a child that was cancelled with it", time=did.time)
 
 
+def check_held_back(story: Story) -> Iterator[Breach]:
+    """Check that the cancellation of a parent has not given the permit of one child to another."""
+    for name in (name for entry in story.others["held back"] for name in entry.jobs):
+        for run in story.lives[name].runs:
+            yield Breach(3, name, "it was parked at a limit, and its parent's cancellation let it run", time=run.began)
+
+
 def check_gates(story: Story) -> Iterator[Breach]:
     """Check rules 10 and 11."""
     yield from (Breach(10, job, text, time=time) for job, text, time in overtaken_jobs(story))
-    for check in (jobs_above_limits, wrong_permits, wrong_priorities):
+    for check in (jobs_above_limits, jobs_above_rates, blocked_jobs, wrong_permits, wrong_priorities):
         yield from (Breach(11, job, text) for job, text in check(story))
 
 
@@ -513,6 +528,7 @@ CHECKS: tuple[Callable[[Story], Iterator[Breach]], ...] = (
     check_unbegun,
     check_quarantine,
     check_restless,
+    check_held_back,
     check_gates,
     lambda story: (Breach(9, job, text) for job, text in late_jobs(story)),
     lambda story: (breach for rest in story.others["rest"] for breach in check_rest(story, rest)),

@@ -121,6 +121,11 @@ CASES: dict[str, tuple[str, Callable[[Rollout], Book], Callable[[Rollout], Book]
         lambda day: day.job(NEW).deployed().on(NEW).job(NEW, "b").on(NEW),
         lambda day: day.deployed().job(NEW).on(NEW).job(NEW, "b").on(NEW),
     ),
+    "together with another job of its key": (
+        "a second limit comes",
+        lambda day: day.deployed().job(NEW).on(NEW).leave().job(NEW, "b").on(NEW),
+        lambda day: day.deployed().job(NEW).on(NEW).job(NEW, "b").on(NEW),
+    ),
     "before a had run": (
         "ordering goes",
         lambda day: day.job(OLD).on(NEW).leave().job(OLD, "b").on(NEW),

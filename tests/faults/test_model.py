@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -12,7 +13,7 @@ from hypothesis import strategies as st
 
 from faults.day import plan_of, report
 from faults.engine_day import EngineDay
-from faults.model import live_days
+from faults.model import live_days, plan_for
 from faults.rules import judge
 
 if TYPE_CHECKING:
@@ -46,6 +47,18 @@ def test_fixed_days_keep_the_rules() -> None:
 def test_fixed_days_with_a_deployment_keep_the_rules() -> None:
     days = [(setup, seed) for setup in ("rabbitmq+store", "postgresql", "sqlite") for seed in SEEDS[setup]]
     failures = [outcome.failure for outcome in live_days(days, parallel=4, slack=2, deploy=True) if outcome.failure]
+    assert not failures, "\n\n".join(failures)
+
+
+@pytest.mark.nightly("takes minutes, and what coincides in a day differs from run to run")
+@pytest.mark.timeout(1800)
+def test_fixed_days_with_several_limits_keep_the_rules() -> None:
+    days = {
+        (setup, next(seed for seed in count(first, 2) if action in plan_for(setup, seed).actions))
+        for setup in ("rabbitmq+store", "postgresql", "sqlite")
+        for action, first in (("a crowd", 1), ("use up a quota", 1), ("cancel a campaign", 0))
+    }
+    failures = [outcome.failure for outcome in live_days(sorted(days), parallel=4, slack=2) if outcome.failure]
     assert not failures, "\n\n".join(failures)
 
 

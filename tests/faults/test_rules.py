@@ -140,10 +140,33 @@ class Book:
     def number(self, most: int | None, key: str | None = "acme", limit: str = "permits") -> Self:
         return self.note("set", "", limit=limit, key=key, most=most, since=self.now + 0.05)
 
-    def limited(self, jobs: str, *features: str, tokens: int = 1) -> Self:
+    def limited(self, jobs: str, *features: str, tokens: int = 1, **keys: str) -> Self:
         for job in jobs:
-            self.send("limit", *features, job=job, headers={"customer": "acme"}).entries[-2].tokens = tokens
+            self.send("limit", *features, job=job, headers={"customer": "acme"} | keys).entries[-2].tokens = tokens
         return self
+
+    def in_turn(self, jobs: str) -> Self:
+        for job in jobs:
+            self.of(job).run()
+        return self
+
+    def faster(self, times: float) -> Self:
+        for entry in self.entries:
+            vars(entry).update({name: vars(entry)[name] / times for name in vars(entry).keys() & {"time", "since"}})
+        return self
+
+    def expected(self, jobs: str, least: int = 1) -> Self:
+        return self.note("expected", "", jobs=[*jobs], least=least, why="")
+
+    def quota(self) -> Self:
+        """Let the jobs a and b use it up, while c and d wait."""
+        return self.limited("abcd", "import").in_turn("ab")
+
+    def campaign(self) -> Self:
+        return self.parked_parent().note("held back", "", jobs=["a.0"]).do("cancel", jobs=["a"])
+
+    def outlasted(self, *features: str) -> Self:
+        return self.send(*features, max_retries=0).begin().step("x").fault("outage").leave("raised")
 
     def together(self, jobs: str) -> Self:
         for job in jobs:
@@ -211,12 +234,27 @@ GOOD = {
     "permits from before a lowering": Book().limited("ab").number(1).together("ab"),
     "a cost above the number": Book().number(4, None, "tokens").limited("a", "cost", tokens=5).run(),
     "seats from before a lowering": Book().seats(2, 2).number(1, limit="seats").seats(1, 2).seats(1, 2),
+    "two customers on three machines": Book()
+    .limited("ab", "machine")
+    .limited("c", "machine", customer="z")
+    .together("abc"),
+    "two documents": Book().limited("a", "document", document="x").limited("b", "document").together("ab"),
+    "starts in two spans": Book().limited("abcd", "call").in_turn("abcd").faster(5),
+    "a raised rate": Book().number(4, limit="calls").limited("abcd", "call").in_turn("abcd").faster(100),
+    "a raised quota": Book().quota().number(3, limit="quota").in_turn("c").expected("abcd", 3),
+    "another customer's quota": Book().quota().limited("e", "import", customer="z").run().expected("e"),
+    "purged before it could start": Book().limited("a").do("purge", queue="q").expected("a"),
+    "a hold in a stopping worker": Book().limited("a", "call").note("stops", "", worker=1).run("raised").run(),
+    "a cancelled campaign": Book().campaign().saw("cancelled"),
+    "a workflow goes on after a long outage": Book().outlasted().run(),
+    "a payment is dead after a long outage": Book().outlasted("payment").saw("dead"),
     "priorities": Book().line("hhhhnhhhhlhhhhnnnll"),
 }
 BROKEN = {
     "twice": (1, Book().send().run().run()),
     "twice before the fault": (1, Book().send().run().run().fault()),
     "a retry too many": (1, Book().send().run("raised").run("raised", 1).run("raised", 2)),
+    "a hold is not counted": (1, Book().limited("a", "call").note("stops", "", worker=2).run("raised").run()),
     "a retry too few": (1, Book().send().run("raised").saw("dead")),
     "dead of another's failure in its call": (1, Book().send().call(attempt=0).call().saw("dead")),
     "not alone after a failed call": (1, Book().send().call(attempt=0).call().call("returned", 2)),
@@ -292,6 +330,23 @@ BROKEN = {
     "a wrong number is listed": (11, Book().number(1, limit="seats").seats(2, 2)),
     "parked after a raise": (11, Book().number(4, limit="seats").seats(4, 2)),
     "a new seat after a lowering": (11, Book().number(1, limit="seats").seats(1, 1).seats(1, 2)),
+    "above a limit that tasks share": (11, Book().limited("ab", "fair").limited("c", "native").together("abc")),
+    "above the second limit": (
+        11,
+        Book().limited("ab", "machine").limited("cd", "machine", customer="z").together("abcd"),
+    ),
+    "above the third limit": (11, Book().limited("ab", "lasting", tokens=7).together("ab")),
+    "two jobs of a document": (11, Book().limited("ab", "document", document="x").together("ab")),
+    "above a rate": (11, Book().limited("abcd", "call").in_turn("abcd").faster(100)),
+    "above a set rate": (11, Book().number(1, limit="calls").limited("ab", "call").in_turn("ab").faster(100)),
+    "above the costs of a rate": (11, Book().limited("abcd", "fair", tokens=10).in_turn("abcd").faster(100)),
+    "above a quota": (11, Book("memory").quota().in_turn("c").number(3, limit="quota")),
+    "below a raised quota": (11, Book().quota().number(4, limit="quota").in_turn("c").expected("abcd", 4)),
+    "blocked by a quota that it lacks": (11, Book().quota().limited("e").expected("e").run()),
+    "blocked until it is cancelled": (11, Book().quota().limited("e").expected("e").do("cancel").saw("cancelled")),
+    "blocked by another key": (11, Book().chat(key=1).run("waits").expected("b").in_turn("ab")),
+    "started by its parent's cancellation": (3, Book().campaign().run()),
+    "a payment goes on after a long outage": (4, Book().outlasted("payment").run()),
     "an urgent job behind a backlog": (11, Book().line("nnnh")),
     "two low jobs first": (11, Book().line("lln")),
     "a low job starves": (11, Book().line("hhhhnhhhhhl")),
