@@ -52,7 +52,7 @@ RULES = {
     10: "A job in strict order begins only after the one before it of its key has ended. A replay goes to the end of "
     "its key.",
     11: "A limit gives out permits up to the number in force, and no more. The most urgent job gets the next one, "
-    "but each lower level gets one in ten.",
+    "but each lower level gets one in ten. A limit or a key that is used up holds up no job that does not need it.",
 }
 LAST_SECOND = 1.0
 """Of rule 2. The day's `slack` is added to it."""
