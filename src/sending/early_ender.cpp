@@ -343,12 +343,30 @@ void early_ender::end_lost_children(const job_places& jobs) {
   }
 }
 
-void early_ender::purge_listed(purged_queue& queue, std::vector<waiter>* waiters, action_progress& progress) {
+bool early_ender::purge_pass::spares(const browsed_message& found) {
+  const bool is_parent = found.until.children() != nullptr;
+  const std::string group = is_group_reply(found.msg.reply) ? gate_of_reply(found.msg.reply) : std::string();
+  if (!group.empty() && (!to_spare || to_spare->count(group) != 0)) {
+    spared.insert(group);
+    if (is_parent) of_children.insert(found.until.gate);
+    return true;
+  }
+  const std::size_t rank = standing_of(found).rank;
+  if (rank == standing::kFree) return false;
+  if (rank == standing::kHolder && !is_parent) return true;
+  if (is_parent) of_holders.insert(found.until.gate);
+  // The cursor of such a message ends with its number in the store.
+  const std::int64_t place = std::stoll(found.cursor.substr(found.cursor.rfind('/') + 1));
+  waiters.push_back({rank, place, found.msg.id, found.msg.data.size()});
+  return true;
+}
+
+void early_ender::purge_listed(purged_queue& queue, purge_pass* pass, action_progress& progress) {
   const std::uint64_t waiting = queue.before.ready + queue.before.delayed.value_or(0) + queue.before.parked.value_or(0);
   std::uint64_t spared = 0;
   // In the order in which messages move. On PostgreSQL, a strict one may be delayed before it is parked.
   std::vector states{message_state::parked, message_state::delayed, message_state::ready};
-  if (waiters != nullptr && is_strict_queue(queue.name)) std::swap(states[0], states[1]);
+  if (pass != nullptr && is_strict_queue(queue.name)) std::swap(states[0], states[1]);
   for (const message_state state : states) {
     browse_query query{queue.name, state, {}, {}, kPurgedAtOnce, false, true};
     for (bool more = true; more && !progress.stopped;) {
@@ -360,12 +378,8 @@ void early_ender::purge_listed(purged_queue& queue, std::vector<waiter>* waiters
         query.cursor = each.cursor;
         if (queue.removed + spared + ends.size() >= waiting && time_of(each.msg.id) > purge_began_) continue;
         has_old = true;
-        if (const std::size_t rank = standing_of(each).rank; waiters != nullptr && rank != standing::kFree) {
+        if (pass != nullptr && pass->spares(each)) {
           ++spared;
-          if (rank == standing::kHolder) continue;
-          // The cursor of such a message ends with its number in the store.
-          const std::int64_t place = std::stoll(each.cursor.substr(each.cursor.rfind('/') + 1));
-          waiters->push_back({rank, place, each.msg.id, each.msg.data.size()});
           continue;
         }
         ends.push_back(end_purged(each.msg, client_.state_->events.wall()));
@@ -412,6 +426,25 @@ void early_ender::purge_waiters(std::vector<waiter> waiters, std::vector<purged_
   }
 }
 
+// Each pass spares fewer groups. Permits are freed only when no further generation can go without that.
+void early_ender::purge_in_order(std::vector<purged_queue>& parts, action_progress& progress) {
+  for (purge_pass pass; !progress.stopped;) {
+    for (purged_queue& part : parts) {
+      if (part.is_readable) if_readable([&] { purge_listed(part, &pass, progress); });
+    }
+    std::set<std::string> awaited;
+    for (const std::string& group : pass.spared) {
+      if (pass.of_children.count(group) + pass.of_holders.count(group) != 0) awaited.insert(group);
+    }
+    if (awaited.size() == pass.spared.size()) {
+      if_readable([&] { purge_waiters(std::move(pass.waiters), parts, progress); });
+      for (const std::string& group : pass.of_holders) awaited.erase(group);
+      if (awaited.size() == pass.spared.size()) return;
+    }
+    pass = {std::move(awaited)};
+  }
+}
+
 void early_ender::purge_rest(purged_queue& queue, const shared_progress& progress) {
   client::state& s = *client_.state_;
   const auto purge_silently = [&] {
@@ -447,11 +480,7 @@ std::uint64_t early_ender::purge(const std::vector<std::string>& queues, const s
     });
   }
   purge_began_ = client_.state_->events.wall();
-  std::vector<waiter> waiters;
-  for (purged_queue& part : parts) {
-    if (part.is_readable && can_.keeps_gates) if_readable([&] { purge_listed(part, &waiters, *progress); });
-  }
-  if_readable([&] { purge_waiters(std::move(waiters), parts, *progress); });
+  if (can_.keeps_gates) purge_in_order(parts, *progress);
   std::uint64_t removed = 0;
   for (purged_queue& part : parts) {
     try {

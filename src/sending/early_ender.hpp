@@ -6,6 +6,8 @@
 #include <cstdint>
 #include <functional>
 #include <map>
+#include <optional>
+#include <set>
 #include <string>
 #include <unordered_map>
 #include <unordered_set>
@@ -69,6 +71,18 @@ class early_ender {
     std::string message;
     std::size_t bytes = 0;
   };
+  /// One pass of a purge through all parts. Children stay while their parents do, because their ends would let those go
+  /// on. The sets have `ends_gate`s.
+  struct purge_pass {
+    /// Notes a message that must stay in this pass. Returns false if it may go.
+    bool spares(const browsed_message& found);
+
+    std::optional<std::set<std::string>> to_spare;  ///< nullopt: all children, because their parents are not known yet
+    std::set<std::string> spared = {};
+    std::set<std::string> of_children = {};  ///< where spared children wait for their own
+    std::set<std::string> of_holders = {};   ///< where `waiters` do
+    std::vector<waiter> waiters = {};        ///< they have permits, and wait for another or for their children
+  };
 
   [[nodiscard]] std::vector<cancellation> cancellations_of(const std::vector<job_to_cancel>& wanted);
   [[nodiscard]] std::vector<std::string> unseen() const;
@@ -86,9 +100,11 @@ class early_ender {
   /// Ends children that nothing else would end, because their messages were removed without a word.
   void end_lost_children(const job_places& jobs);
   /// Goes once through the messages that it can list. When as many are gone as there were, newer ones than the purge
-  /// stay. With `waiters`, it removes only `kFree` messages, and adds the others that wait for a permit.
-  void purge_listed(purged_queue& queue, std::vector<waiter>* waiters, action_progress& progress);
+  /// stay. With `pass`, so do those that it spares.
+  void purge_listed(purged_queue& queue, purge_pass* pass, action_progress& progress);
   void purge_waiters(std::vector<waiter> waiters, std::vector<purged_queue>& queues, action_progress& progress);
+  /// Leaves only holders of permits that wait for no child.
+  void purge_in_order(std::vector<purged_queue>& parts, action_progress& progress);
   void purge_rest(purged_queue& queue, const shared_progress& progress);
   std::vector<bool> make(std::vector<early_end> ends);
 

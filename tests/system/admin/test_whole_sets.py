@@ -233,3 +233,20 @@ def test_a_purge_removes_the_waiters_of_all_parts_before_the_holders(site):
     assert purge(site.client, site.queue) == (3, 3)
     holder, *others = query(site.url, "SELECT xid::text::bigint FROM leveret.gone ORDER BY msg")
     assert holder > max(others)
+
+
+@on("postgresql")
+@pytest.mark.parametrize("limit", [[], at_most(1, key="depth", until="end")], ids=["plain", "with permits"])
+def test_a_purge_removes_parents_before_their_children(site, limit):
+    leaf = site.app.task(name="leaf", queue=site.queue, limit=at_most(1, per="1h"))(lambda: None)
+
+    @site.app.task(name="node", queue=site.queue, limit=limit)
+    def node(depth: int) -> None:
+        leveret.current_job().start("below", [node.args(depth - 1)] if depth else [leaf.args()] * 2).ends()
+
+    node.send(2)
+    work(site)
+    query(site.url, NOTE_TRANSACTIONS)
+    assert purge(site.client, site.queue) == (4, 4)
+    steps = query(site.url, "SELECT xid::text::bigint FROM leveret.gone ORDER BY msg")
+    assert steps == sorted(set(steps))
