@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from leveret import _core
 from leveret._admin.jobs import NEVER, Job, browse
-from leveret._admin.limits import key_at, span
+from leveret._admin.limits import in_other_lines, key_at, span
 from leveret._admin.lookup import CUT_SHORT, hook_errors, look_up
 from leveret._admin.names import is_notice, is_ordered, is_side_queue, main_queue, priority_queue
 from leveret._admin.pauses import paused_queues
@@ -411,6 +411,8 @@ def _of_limit(client: Client, message: Message, *, discreet: bool) -> str:
     before = (message.jobs_before or 0) + at_limit
     behind = f" behind {'more than ' if message.more_before else ''}{counted(before, 'job')}" if before else ""
     said = f"It waits{behind} for its limit: {rule}."
+    if message.blocker and (others := in_other_lines(client, message.blocker, message.gate)):
+        said += f" {counted(others, 'job')} with another priority or other limits may go first too."
     name = main_queue(message.queue)
     if pause := paused_queues(client).get(name):
         return f'{said} Its queue "{name}" {_paused(name, pause)}'

@@ -222,6 +222,13 @@ def _idle_keys(client: Client, numbers: str, key: str | None, page: int, in_line
                 yield idle._replace(info=idle.info._replace(most=most, key=own), is_set=True)
 
 
+def in_other_lines(client: Client, gate: str, line: str) -> int:
+    """Count the jobs that a gate holds up in other lines than this one."""
+    held_up = _in_lines(client).get(gate)
+    own = sum(each.waiting for each in client.read_gates([line]))
+    return max(0, held_up.waiting - own) if held_up else 0
+
+
 def _in_lines(client: Client) -> dict[str, Gate]:
     return jobs_in_lines(client, limits_at(client, None, [_core.GateKind.LIMIT]))
 

@@ -56,13 +56,16 @@ def test_all_views_blame_the_quota_and_raising_it_lets_signed_jobs_run(url, more
             assert list(jobs.results(PATIENCE)) == ["ä"] * 20
 
 
-def test_the_worst_key_is_that_with_most_jobs_in_lines(url):
+def test_the_worst_key_is_that_with_most_jobs_in_lines_and_why_counts_other_lines(url):
     with leveret.App(url) as app:
         bulk = app.task(name="import", limit=[PLACES, QUOTA])(echo)
         bulk.send_many((tenant,) for tenant, count in zip("abcde", (6, 6, 6, 12, 6), strict=True) for _ in range(count))
         app.worker().run_until_idle(PATIENCE)
         found, _ = find_limits(connection_of(app).client(), names=[], key=None, waiting=True, most=1, patience=PATIENCE)
         assert [(key.info.name, key.info.key, key.info.waiting) for key in found] == [("quota", "d", 9)]
+        low = bulk.options(priority="low").send_many([("d",)] * 3)
+        app.worker().run_until_idle(PATIENCE)
+        assert "7 jobs with another priority" in command("jobs", "why", low[2].id, "--url", url).stdout
 
 
 def test_a_cpp_task_combines_limits_and_a_purge_leaves_no_permit(url):
