@@ -69,9 +69,7 @@ class permit_request {
     }
     // A job with a permit until its end goes on without a line, because an older worker would take that permit there.
     const bool has_lasting = needed.front().limit->until_end && count_in_order(needed, has_, 0) > 0;
-    if (needed.size() == 1 || has_lasting) return;
-    const std::string priority = std::to_string(static_cast<int>(wait_.priority));
-    lines_ = lines_for(needed, next.msg.queue + ' ' + priority + (wait_.ahead ? " ahead" : ""));
+    if (needed.size() > 1 && !has_lasting) lines_ = lines_of(wait_.priority);
   }
 
   void make() {
@@ -90,12 +88,38 @@ class permit_request {
   }
 
  private:
-  /// For the turn, so many lines, and the limits from `first` up to but not including `end`.
-  [[nodiscard]] header permit_header(std::size_t lines, std::size_t first, std::size_t end) const {
+  [[nodiscard]] needed_permits lines_of(job_priority priority) const {
+    const std::string level = wait_.ahead ? "ahead" : std::to_string(static_cast<int>(priority));
+    return lines_for(needed_, std::string(base_queue(next_.msg.queue)) + ' ' + level);
+  }
+
+  /// A limit sees only the first jobs of each line, so a rate that frees many permits would serve all priorities alike.
+  /// Therefore a job waits once in a more urgent line if that is full, where its level gets one permit in ten.
+  [[nodiscard]] std::vector<limit_variant> in_urgent_lines(const std::string& waits, bool has_waited) const {
+    std::vector<limit_variant> found;
+    for (const job_priority level : {job_priority::high, job_priority::normal}) {
+      if (level == wait_.priority || wait_.ahead) break;
+      const needed_permit line = lines_of(level).front();
+      if (has_waited && line.gate != has_.back()) continue;  // with its permit, the store gives that back
+      permits named = with_gates(lines_.size(), 0, 0);
+      named.gates.push_back(line.gate);
+      std::vector<header> headers = next_.msg.headers;
+      headers.push_back({kHeaderPermit, permits_text(named)});
+      headers.push_back({kHeaderWaits, waits});
+      found.push_back({line.gate, line.limit->most, wait_for(line), std::move(headers)});
+    }
+    return found;
+  }
+
+  /// The turn, so many lines, and the limits from `first` up to but not including `end`.
+  [[nodiscard]] permits with_gates(std::size_t lines, std::size_t first, std::size_t end) const {
     permits named = base_;
     for (std::size_t i = 0; i < lines; ++i) named.gates.push_back(lines_[i].gate);
     for (std::size_t i = first; i < end; ++i) named.gates.push_back(needed_[i].gate);
-    return {kHeaderPermit, permits_text(named)};
+    return named;
+  }
+  [[nodiscard]] header permit_header(std::size_t lines, std::size_t first, std::size_t end) const {
+    return {kHeaderPermit, permits_text(with_gates(lines, first, end))};
   }
 
   /// A job that waits for its last permit leaves its lines, so that no job runs with a line's permit.
@@ -115,7 +139,7 @@ class permit_request {
     const std::string* const noted = from_.find_header(kHeaderWaits);
     std::string waits = noted != nullptr ? *noted : std::string();
     waits.resize(needed_.size(), '0');
-    admission all{{}, next_.msg.headers};
+    admission all{in_urgent_lines(waits, noted != nullptr), next_.msg.headers};
     all.admitted.push_back(keeping_up_to(needed_.size() - 1));
     for (std::size_t i = 0; i < needed_.size(); ++i) {
       const bool keeps = waits[i] - '0' >= waits_before_keeping(*needed_[i].limit);

@@ -80,6 +80,19 @@ def test_an_urgent_job_does_not_wait_for_the_imports_of_all_customers(site):
             assert urgent.state() == "succeeded"
 
 
+@pytest.mark.parametrize("levels", [("low", "high"), ("normal", "high"), ("low", "normal")], ids="-".join)
+@pytest.mark.parametrize("cost", [None, "tokens"])
+def test_a_lower_priority_gets_about_one_permit_in_ten_when_many_are_free_together(site, levels, cost):
+    ask = site.task("ask", at_most(100, per=60, cost=cost), at_most(1000, per=10))
+    with Engine(site.app) as engine:
+        for level in levels:
+            ask.options(priority=level).send_many([(level,)] * 600)
+        engine.advance(250)
+        assert sum(key.waiting for key in site.app.limits()) == 700
+    share = 60 if levels[0] == "normal" else 30  # it also gets the turns of the empty level below it
+    assert [level for _, level, *_ in site.ran[200:500]].count(levels[0]) == pytest.approx(share, abs=10)
+
+
 @pytest.mark.parametrize(("span", "spans"), [(10, 12), (100, 24)])
 def test_a_job_that_needs_two_busy_limits_does_not_starve(site, span, spans):
     a, b = at_most(1, per=span, name="a"), at_most(1, per=span, name="b")

@@ -65,7 +65,21 @@ def test_the_worst_key_is_that_with_most_jobs_in_lines_and_why_counts_other_line
         assert [(key.info.name, key.info.key, key.info.waiting) for key in found] == [("quota", "d", 9)]
         low = bulk.options(priority="low").send_many([("d",)] * 3)
         app.worker().run_until_idle(PATIENCE)
-        assert "7 jobs with another priority" in command("jobs", "why", low[2].id, "--url", url).stdout
+        assert "9 jobs with another priority" in command("jobs", "why", low[2].id, "--url", url).stdout
+
+
+def test_urgent_jobs_get_most_permits_of_a_raised_quota(url):
+    with leveret.App(url) as app:
+        bulk = app.task(name="import", limit=[at_most(99, per="1d", cost="_document"), QUOTA])(echo)
+        low = bulk.options(priority="low").send_many([("ann", 1)] * 30)
+        app.worker().run_until_idle(PATIENCE)
+        bulk.options(priority="high").send_many([("ann", 1)] * 30)
+        app.worker().run_until_idle(PATIENCE)
+        app.set_limit("quota", 23, key="ann")
+        assert app.worker().run_until_idle(PATIENCE).succeeded == 20
+        assert 4 <= [job.state() for job in low].count("succeeded") <= 7
+        app.set_limit("quota", 60, key="ann")
+        assert app.worker().run_until_idle(PATIENCE).succeeded == 37
 
 
 def test_a_cpp_task_combines_limits_and_a_purge_leaves_no_permit(url):

@@ -29,6 +29,7 @@ DECLARE
   step record;
   m record;
   limits bytea[];
+  named v1_limit_change[];
   has bytea[];
   keeps bytea[];
   allowed bigint;
@@ -41,8 +42,11 @@ DECLARE
   returned v1_limit_change[] := '{}';
 BEGIN
   FOR m IN SELECT * FROM variants_in(c) v WHERE NOT was_cancelled(v.job, v.since) LOOP
-    keeps := gates_in(m.headers[m.limits + 1]);
-    limits := keeps[cardinality(keeps) - m.limits + 1:];
+    limits := '{}';
+    FOR i IN 1..m.limits LOOP  -- a variant waits at its last gate
+      named := permits_in(m.headers[i]);
+      limits[i] := (named[cardinality(named)]).gate;
+    END LOOP;
     has := ARRAY(SELECT gate FROM permit WHERE gate = ANY (gates_in(m.headers[1]) || limits) AND ticket = m.ticket);
     choice := m.limits + 1;
     FOR i IN 1..m.limits LOOP
@@ -65,9 +69,9 @@ BEGIN
       g.waiting := g.waiting + 1;
       gates[at] := g;
       choice := i;
-      keeps := array_remove(gates_in(m.headers[i]), limits[i]);
       EXIT;
     END LOOP;
+    keeps := array_remove(gates_in(m.headers[choice]), limits[choice]);
     FOR i IN 1..choice - 1 LOOP
       CONTINUE WHEN limits[i] = ANY (has) OR limits[i] <> ALL (keeps);
       INSERT INTO permit (since, rests_until, gate, ticket, job, queue, cost)
