@@ -12,6 +12,7 @@ src/gates/names.hpp lists the gates. That of a job's steps has these entries, wh
 | `failed NAME⇥cut N` | for the N-th time, another timer has cancelled calls that begin with this one |
 | `failed NAME⇥after timeouts` | `places`: the call sites of timeouts that had no call, and have led to this one |
 | `failed NAME⇥unseen timer` | no failure, but each run must read it: the call was in a timeout that no hook has seen |
+| `failed ⇥overtaken …` | empty, and each run must read it: a run has ended because of another, see `OtherRuns` |
 | `timeout NAME` | `until`: the deadline of a `job.timeout` |
 | `until N NAME` | `until`: the deadline of a run's N-th wait for a value or for children, counted from 1; `wants` |
 | `refused NAME` | `wants` and `refused`, as of the last run that was told only values of other types |
@@ -67,6 +68,7 @@ TIMEOUT = "\ttimeout "
 CUT = "\tcut "
 AFTER_TIMEOUTS = "\tafter timeouts"
 UNSEEN_TIMER = "\tunseen timer"
+OVERTAKEN = FAILED + "\tovertaken "
 VERSION = "version"
 VERSIONS = _core.gates_of_kind(_core.GateKind.VERSIONS)
 """The gate with an empty entry `N TASK` for each version above 1 with which a job has begun."""

@@ -129,6 +129,7 @@ async def step_async(
 
     def in_thread() -> tuple[bool, Any]:
         """Store the result here, because the function goes on if its coroutine is cancelled."""
+        steps.journal.other_runs.check()
         with steps.inside(name):
             check_deadline(steps.run, "step", name)  # it may have waited for a thread
             value = function(*args, **kwargs)

@@ -120,9 +120,12 @@ def _send(steps: Steps, name: str, jobs: Iterable[Any], carrying: Callable[[Any]
         sender.keep(*copy)
     steps.journal.version.store()
     steps.catch.protect(name, stored.group)
+    key, value = STEP + name, msgspec.json.encode(stored)
     with steps.loop.postponing_timeouts():
-        status, detail = sender.finish(STEP + name, msgspec.json.encode(stored))
+        is_new = steps.journal.other_runs.before_write(key)
+        status, detail = sender.finish(key, value)
     _check_opening(steps.run, name, status, detail)
+    steps.journal.other_runs.after_write(key, value, None if status == "opened" else detail, is_new=is_new)
     return stored if status == "opened" else read_step(detail)
 
 

@@ -1,6 +1,6 @@
 """Reads and writes the entries of a job. leveret._jobs.steps_format lists their keys.
 
-The first value that is stored under a key stays, so two runs of a job at the same time go on with the same value.
+The first value that is stored under a key stays, so two runs of a job at the same time get the same value.
 """
 
 from __future__ import annotations
@@ -10,10 +10,12 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from leveret._base.blocking import new_lock
+from leveret._base.clock import now
 from leveret._base.errors import ResultMismatch, Unsupported
-from leveret._jobs.steps_format import STEP, UNTIL, read_step
+from leveret._jobs.steps_format import FAILED, STEP, UNTIL, read_step
 from leveret._workflows.journal.entries import BYTES, Entries
 from leveret._workflows.journal.missing_classes import MissingClasses
+from leveret._workflows.journal.other_runs import OtherRuns
 from leveret._workflows.journal.versions import Version
 from leveret._workflows.waiting import final
 
@@ -35,6 +37,7 @@ class Journal:
     def __init__(self, run: Run) -> None:
         self.version = Version(run)
         self.classes = MissingClasses(run)
+        self.other_runs = OtherRuns(run)
         self.loaded: Entries | None = None
         """`entries`, if they have been read."""
         self.copies: dict[str, bytes] = {}
@@ -53,12 +56,17 @@ class Journal:
         """What earlier runs have stored. The first use reads it, and raises Unsupported, or as `Version.accept`."""
         if self.loaded is None:
             with self._reading:
-                run = self._run
-                try:
-                    self.loaded = self.loaded or self.version.accept(Entries(run.connection, run.client, run.gate))
-                except Unsupported as error:
-                    raise final(error) from None
+                self.loaded = self.loaded or self._load()
         return self.loaded
+
+    def _load(self) -> Entries:
+        run, began = self._run, now()
+        try:
+            found = self.version.accept(Entries(run.connection, run.client, run.gate))
+        except Unsupported as error:
+            raise final(error) from None
+        self.other_runs.watch(found, began)
+        return found
 
     def read_ahead(self) -> None:
         """Read all entries before the handler begins, so that its timeouts need no time for that."""
@@ -72,7 +80,10 @@ class Journal:
     def read(self, key: str) -> bytes | None:
         """Return the value of an entry."""
         entries = self.entries
-        return entries.values.get(key) if entries.knows(key) else entries.get(self._run.client, key)
+        if entries.knows(key):
+            return entries.values.get(key)
+        self.other_runs.refresh()  # afterwards, their entries would look like those of earlier runs
+        return entries.get(self._run.client, key)
 
     def find(self, key: str) -> Step | None:
         """Return an entry."""
@@ -82,7 +93,12 @@ class Journal:
     def write(self, key: str, value: bytes, *, failed: bool = False) -> bytes | None:
         """Store an entry, and return the value that was there first. Only a `failed` one is replaced."""
         self.version.store()
-        return self._run.client.keep_entry(self._run.gate, self._run.id, key, value, failed)
+        if key.startswith(FAILED) and not self.other_runs.allow_failure(key):
+            return None  # the run ends before its next new call
+        is_new = self.other_runs.before_write(key)
+        earlier = self._run.client.keep_entry(self._run.gate, self._run.id, key, value, failed)
+        self.other_runs.after_write(key, value, earlier, is_new=is_new)
+        return earlier
 
     def put(self, key: str, value: Step) -> Step:
         """Store an entry, and return the one that was stored first."""

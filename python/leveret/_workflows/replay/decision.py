@@ -9,6 +9,7 @@ Plain and async calls go through `admit`, `decide` and `begin`, in that order. T
 | it is new, and a timeout has taken only one of two runs another way | raises RuntimeError; is retried | `decide` |
 | it is new, and an exception outside the steps has led an earlier run to an undo | raises that exception | `decide` |
 | it has failed in an earlier run, which went on to another call | raises the stored error | `decide` |
+| it is new, and the job has also run elsewhere during this run | ends the run | `decide` |
 | it is new, and the job is cancelled and catches that | raises the cancellation | `decide` |
 | its name is stored for another kind of call | raises ValueError: dead unless it is caught | `begin` |
 | its result is stored | returns the stored value | `begin` |
@@ -159,6 +160,8 @@ class Replay:
         await loop.await_turn(call)
         if (error := call.stored_error) is not None:
             return partial(self._repeat, error, call.name)
+        if journal.other_runs.must_check and call.key not in journal.entries.values:
+            await loop.at_store(call, journal.other_runs.check)
         if self.catch.state:
             await loop.at_store(call, self.catch.meet, call)
         call.has_begun = True
