@@ -252,11 +252,11 @@ def test_a_chain_waits_for_a_revocation_that_holds_the_id_of_its_next_job(app, t
     client = connection_of(app.leveret).client()
     cancel, left = type(client).cancel, [None, None]
 
-    def lost_at_the_third_call(*args):
+    def lost_at_the_third_call(*args, **named):
         if not left:
             raise leveret.BrokerUnavailable("the connection was lost")
         left.pop()
-        return cancel(*args)
+        return cancel(*args, **named)
 
     with patch.object(type(client), "cancel", lost_at_the_third_call), pytest.raises(leveret.BrokerUnavailable):
         result.parent.revoke()
