@@ -53,7 +53,7 @@ def postpone(scope: Scope, handle: asyncio.Handle, fire: Callable[[], object]) -
             asyncio.get_running_loop().call_later(_POLL_INTERVAL, check)
         elif scope.has_stored:
             scope.has_stored = False
-            _after(ROUNDS, check)
+            _after(max(ROUNDS, scope.rounds), check)
         else:
             _after(ROUNDS, partial(overdue.set_result, None))
             if not handle.cancelled():
@@ -68,6 +68,7 @@ async def await_due_timeouts(*, one_has_ended: bool) -> None:
     if one_has_ended or (scopes and min(each.when for each in scopes) <= time.monotonic()):
         await await_cancellations()
     for scope in scopes:
+        scope.rounds = max(scope.rounds, rounds_from_here())
         if scope.overdue is not None:
             await asyncio.wrap_future(scope.overdue)
             # At least one: anyio puts off the cancellation of a task whose future has just got its result.

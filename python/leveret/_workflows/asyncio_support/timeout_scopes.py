@@ -42,6 +42,8 @@ class Scope:
     """Whether a call waits for its end, because an earlier run has not come to any call in it."""
     has_stored = False
     """Whether the result of a step may still be on its way out of it."""
+    rounds = 0
+    """Of the event loop, that the result of its deepest step needs for that way."""
     overdue: Future[None] | None = None
     """Made when its timer is postponed, and set after that has had its turn."""
 
