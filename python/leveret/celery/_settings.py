@@ -194,9 +194,10 @@ class Settings:
         """Return what the program has set."""
         if self._first_use is not None or type(self._source) is str:
             self.load()
-        variables = found.variables if (found := kept()) else os.environ  # `present` makes a system call
-        if name in _VARIABLES and (value := variables.get(_VARIABLES[name])):
-            return value
+        if name in _VARIABLES:
+            variables = found.variables if (found := kept()) else os.environ  # `present` makes a system call
+            if value := variables.get(_VARIABLES[name]):
+                return value
         value = self.changes.get(name, _ABSENT)
         if value is not _ABSENT or (self._source is None and not self._added):
             return value
