@@ -20,7 +20,7 @@ _RECEIVED = "_leveret_surroundings"
 
 def received() -> Any:
     """Return what this process was passed, or None."""
-    return vars(sys).get(_RECEIVED)
+    return getattr(sys, _RECEIVED, None)
 
 
 class _Call:

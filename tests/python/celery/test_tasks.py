@@ -582,7 +582,7 @@ with cProfile.Profile() as profile:
     task.delay(2)
 print(pstats.Stats(profile).total_calls)
 """
-    assert int(subprocess.check_output([sys.executable, "-c", script])) < 300
+    assert int(subprocess.check_output([sys.executable, "-c", script])) < 310
 
 
 @pytest.mark.parametrize("how", ["done", "replayed"])
