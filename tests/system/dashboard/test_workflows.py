@@ -118,7 +118,7 @@ def test_parked_jobs_are_told_apart_and_only_the_first_answer_to_a_wait_counts(a
         assert b"with its quotes" in ask(site, "/act/tell", shown | {"value": "yes"}).body
         assert ask(site, "/act/tell", shown | {"value": str(2**63 - 1)}).status == 200
         until(lambda: app.workflow(asked.id).waits_for == "answer:by: bob", "its next wait")
-        assert b"this wait has ended" in ask(site, "/act/tell", shown | {"value": "false"}).body
+        assert b"this wait has already ended" in ask(site, "/act/tell", shown | {"value": "false"}).body
         (found,) = command(app, "jobs", "list", queue, "--waits-for", "answer:by: bob")["jobs"]
         app.job(found["id"]).tell("by: bob", 2)
         assert asked.result(PATIENCE) == [2**63 - 1, 2]
