@@ -209,6 +209,12 @@ def _repeats(life: Life) -> Iterator[tuple[list[Run], Run]]:
             yield life.runs[:count], run
 
 
+def _may_retry_an_outage(story: Story, run: Run, faults: list[Entry]) -> bool:
+    """Tell whether a job with retries may have failed with the error of an outage, which is not counted."""
+    is_near = any(fault.kind == "outage" and _is_near(story, run, fault) for fault in faults)
+    return is_near and run.how == "raised" and run.retries > 0
+
+
 def check_runs(life: Life) -> Iterator[Breach]:
     """Check that a job ran no more often than it may. A run that has met a fault allows one repeat."""
     story = life.story
@@ -217,7 +223,7 @@ def check_runs(life: Life) -> Iterator[Breach]:
         faults = [fault for fault in _faults_of_workers(life) if fault.since < run.began]
         if not faults:
             yield Breach(1, life.name, "it ran twice", time=run.began)
-        elif life.starts_once:
+        elif life.starts_once and not _may_retry_an_outage(story, before[-1], faults):
             yield Breach(4, life.name, "it started twice", "started again", run.began)
         elif allowed < sum(any(_is_near(story, each, fault) for fault in faults) for each in before):
             allowed += 1

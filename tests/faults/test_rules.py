@@ -200,6 +200,7 @@ GOOD = {
     "killed twice": Book().send().begin().fault().later().begin().fault().run(),
     "killed just after it": Book().send().run().fault().run(),
     "a payment that is killed": Book().send("payment").begin().fault().saw("dead").rest("dead", last=True, dead=1),
+    "a payment with retries meets an outage": Book().send("payment").begin().fault("outage").leave("raised").run(),
     "a payment that was about to begin": Book().dead_unbegun(1),
     "a job that kills its worker": Book().send("kills worker").begin().fault("job", "a kills worker").saw("dead"),
     "a job that waits in a worker": Book().send().rest("running", "running", ready_jobs=1),
