@@ -39,9 +39,12 @@ class random_changes {
     return make_chunk(jobs_[0], core::reply_of_group(pick(groups_).name), 1 + below(9), std::to_string(below(100)));
   }
 
-  /// The next job with several limits goes on with the ticket of this message, which has left its gate.
-  void go_on_with(const std::string& ticket) {
-    if (holder_.empty() && gone_on_.insert(ticket).second) holder_ = ticket;
+  /// The next job with several limits goes on with the oldest of these tickets, whose messages have left their gates.
+  void go_on_with(const std::set<std::string>& holders) {
+    for (const auto& each : tickets_) {
+      if (holder_.empty() && holders.count(each.ticket) != 0 && gone_on_.insert(each.ticket).second)
+        holder_ = each.ticket;
+    }
   }
 
   gate_changes next() {
@@ -146,7 +149,8 @@ class random_changes {
   std::vector<core::release_permit> tickets_;
 };
 
-texts state_of(side& s, const texts& gates, const texts& queues) {
+/// One text, for which GoogleTest prints the lines that differ.
+std::string state_of(side& s, const texts& gates, const texts& queues) {
   texts lines;
   for (const core::gate_info& g : read_gates(s, {gates, {}, {}, {}, 1000, 1000})) {
     lines.push_back(testing::PrintToString(std::tuple(g.gate, g.job, g.owner, g.entries, g.failed, g.sealed, g.most,
@@ -167,7 +171,9 @@ texts state_of(side& s, const texts& gates, const texts& queues) {
                       " for hours: " + std::to_string((left + kOneHour / 2) / kOneHour));
     }
   }
-  return lines;
+  std::string all;
+  for (const std::string& line : lines) all.append(line).push_back('\n');
+  return all;
 }
 
 std::vector<std::uint64_t> places_of(side& s, const std::string& job) {
@@ -199,7 +205,8 @@ TEST_P(random_gates, changes_give_the_same_gates_and_deliveries_as_on_memory) {
     if (what == 0) {
       ASSERT_EQ(s.purge(queues[1]).first, expected.purge(queues[1]).first);
     } else if (what < 3) {
-      const core::cancellation job = cancellation_of(random.some_job());
+      core::cancellation job = cancellation_of(random.some_job());
+      job.not_before = core::wall_clock_now();  // the store next to RabbitMQ takes this time, and removes old ones
       ASSERT_EQ(cancel_job(s, job), cancel_job(expected, job));
     } else if (what < 7) {
       const core::result_chunk result = random.some_result();
@@ -211,12 +218,14 @@ TEST_P(random_gates, changes_give_the_same_gates_and_deliveries_as_on_memory) {
       ASSERT_EQ(std::tie(got.earlier, got.opening, got.detail),
                 std::tie(wanted.earlier, wanted.opening, wanted.detail));
     }
-    ASSERT_EQ(state_of(s, gates, queues), state_of(expected, gates, queues));
+    ASSERT_EQ(state_of(s, gates, queues), state_of(expected, gates, queues)) << "after action " << what;
+    std::set<std::string> holders;
     for (const core::gate_info& g : read_gates(expected, {gates, {}, {}, {}, 1000, 1000})) {
       for (const core::permit_holder& h : g.holders) {
-        if (browse_parked(expected, {}, h.job).entries.empty()) random.go_on_with(h.ticket);
+        if (browse_parked(expected, {}, h.job).entries.empty()) holders.insert(h.ticket);
       }
     }
+    random.go_on_with(holders);
     const std::string job = random.some_job();
     ASSERT_EQ(places_of(s, job), places_of(expected, job));
   }
