@@ -89,11 +89,12 @@ def read_store() -> Store:
     for prefix in ("limit ", "ends "):
         after = ""
         while page := client.read_gates(prefix=prefix, after=after):
-            for after, job, _, entries, _, _, most, held, waiting, *_ in page:
+            after = page[-1].name
+            for gate in page:
                 if prefix == "limit ":
-                    store.permits[after] = held, waiting
+                    store.permits[gate.name] = gate.held, gate.waiting
                 else:
-                    store.groups[f"{job} ({after})"] = entries, most
+                    store.groups[f"{gate.job} ({gate.name})"] = gate.entries, gate.children
     return store
 
 
