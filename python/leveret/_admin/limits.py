@@ -125,11 +125,12 @@ def all_limits(client: Client, name: str | None) -> Iterator[LimitInfo]:
 def longest_waits(client: Client) -> dict[str, float]:
     """Return by the name of each limit in use how many seconds its oldest parked job has waited, over all keys."""
     since: dict[str, int] = {}
+    limits = {kind: [*limits_at(client, None, [kind])] for kind in _WITH_PERMITS}
     for kind in _WITH_PERMITS:
-        if names := {_core.read_limit_name(limit).name: 0 for limit in limits_at(client, None, [kind])}:
+        if names := {_core.read_limit_name(limit).name: 0 for limit in limits[kind]}:
             waits = client.read_gates(prefix=_core.gates_of_kind(kind), choice="longest_wait")
             since |= names | {_core.read_limit_name(each.name).name: each.waiting_since for each in waits}
-    for gate in _in_lines(client).values():
+    for gate in jobs_in_lines(client, limits[_core.GateKind.LIMIT]).values():
         name = _core.read_limit_name(gate.name).name
         since[name] = min(filter(None, [since.get(name), gate.waiting_since]), default=0)
     return {name: _seconds_since(at) for name, at in since.items()}

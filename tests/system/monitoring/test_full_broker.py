@@ -155,7 +155,7 @@ def test_more_jobs_and_keys_take_no_further_query(url_on, kind):
     few = calls_of_all_questions(url, samples)
     fill(url, Size(200, 200, 200, 2000), first_key=110)
     assert calls_of_all_questions(url, samples) == few
-    assert few["a scrape"]["read_gates"] == 4  # one of them looks for keys in strict order
+    assert few["a scrape"]["read_gates"] == 5  # one of them looks for keys in strict order, and one for lines
 
 
 @pytest.mark.nightly("a virtual host for each store")
