@@ -44,6 +44,7 @@ def cancel_pages(
     whole, before = _core.Canceller(terminate, is_single=False, since=since or {}), progress.jobs
 
     def go_on(*, is_complete: bool) -> None:
+        progress.jobs = before + whole.count
         while not progress.stopped and client.cancel_further(whole, is_complete=is_complete):
             progress.jobs = before + whole.count
 
