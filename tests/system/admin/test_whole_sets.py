@@ -1,6 +1,7 @@
 """A cancellation or a purge takes its jobs as one set: none of them starts because another one has gone."""
 # ruff: noqa: F811 - fixtures of another module
 
+import json
 import threading
 
 import leveret
@@ -247,6 +248,7 @@ def test_a_purge_removes_parents_before_their_children(site, limit):
     node.send(2)
     work(site)
     query(site.url, NOTE_TRANSACTIONS)
+    jobs = {msg: json.loads(data) for msg, data in query(site.url, "SELECT msg, data FROM leveret.body")}
     assert purge(site.client, site.queue) == (4, 4)
-    steps = query(site.url, "SELECT xid::text::bigint FROM leveret.gone ORDER BY msg")
-    assert steps == sorted(set(steps))
+    steps = dict(query(site.url, "SELECT xid::text::bigint, msg FROM leveret.gone ORDER BY 1"))
+    assert [jobs[msg].get("args", []) for msg in steps.values()] == [[2], [1], [0], []]

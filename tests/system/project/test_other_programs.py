@@ -136,9 +136,12 @@ def test_a_dead_plain_job_runs_in_the_callers_process_after_its_workers_have_sto
     (dead,) = site.dead()
     assert dead["error"].endswith("value: missing; send this key, or take one class in which it is optional")
     (site.folder / "tasks.py").write_text(TASKS.replace("id: int, value: int, *", "id: dict, value: int = 1, *"))
-    words = "run", "--dead", dead["id"], "tasks:app", "--url", site.url
-    assert "name its queue with --queue" in run(*words, cwd=site.folder, expect=2).stderr
-    run(*words, "--queue", site.queue, cwd=site.folder)
+    with leveret.App(site.url) as app:
+        assert list(app.workers()) == []
+    # Whether its queue is found without a name depends on how far the worker had started.
+    words = "run", "tasks:app", "--url", site.url, "--dead"
+    assert "name its queue with --queue" in run(*words, dead["id"] + "0", cwd=site.folder, expect=2).stderr
+    run(*words, dead["id"], "--queue", site.queue, cwd=site.folder)
     assert site.ran() == [[dead["id"], {"id": 7}, 1, "kg"]]
 
 

@@ -69,8 +69,8 @@ def worker(*options, **variables):
             sys.stderr.write(Path("log").read_text())
 
 
-def after_failures(app, job, count):
-    end = time.monotonic() + PATIENCE
+def after_failures(app, job, count, patience=PATIENCE):
+    end = time.monotonic() + patience
     while (found := app.find_job(job.id)) is None or len(found.attempts) < count:
         assert time.monotonic() < end
         time.sleep(0.05)
@@ -106,7 +106,8 @@ def test_the_workers_backoff_applies_if_the_function_gives_no_answer(app, task):
     assert f'cannot use the backoff of "{task}"' in Path("log").read_text().replace("\\", "")
 
 
+@pytest.mark.nightly("waits five minutes")
 def test_a_job_does_not_wait_forever_for_a_process_that_cannot_start(app):
-    with worker("--grace", "1", LEVERET_BACKOFF_WAIT_MS="100"):
-        after_failures(app, app.send_task("breaks", queue="default"), 1)
+    with worker("--grace", "1", "--no-schedules"):
+        after_failures(app, app.send_task("breaks", queue="default"), 1, 300 + PATIENCE)
     assert "backoff_unanswered" in Path("log").read_text()

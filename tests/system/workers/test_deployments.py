@@ -208,6 +208,17 @@ def test_waiting_jobs_follow_a_new_limit_and_can_be_released_from_a_former_one(s
         assert [job.result(PATIENCE) for job in jobs] == ["ann", "bob", "eve"]
 
 
+@row("the number of a limit changes")
+def test_a_raised_number_applies_with_the_next_job_or_when_it_is_set(site):
+    old, new = (site(mail(f"limit=leveret.at_most({most}, per=3600, name='post')")) for most in (1, 3))
+    old.mail.send_many([("ann",)] * 6)
+    assert [each.app.worker().run_until_idle(PATIENCE).succeeded for each in (old, new)] == [1, 0]
+    new.mail.send("bob")
+    assert new.app.worker().run_until_idle(PATIENCE).succeeded == 2
+    new.app.set_limit("post", 7)
+    assert new.app.worker().run_until_idle(PATIENCE).succeeded == 4
+
+
 @row("a unique task gets a parameter or a field")
 @pytest.mark.parametrize("key", [None, "to"])
 def test_only_a_declared_key_outlasts_a_new_parameter(site, key):
