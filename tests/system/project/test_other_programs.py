@@ -133,6 +133,7 @@ def test_a_dead_plain_job_runs_in_the_callers_process_after_its_workers_have_sto
     site.publish({"id": 7})
     with site.python("--default-task", "keys") as worker:
         worker.wait_log("job_dead")
+        worker.stop()  # the report of a killed one stays for a while
     (dead,) = site.dead()
     assert dead["error"].endswith("value: missing; send this key, or take one class in which it is optional")
     (site.folder / "tasks.py").write_text(TASKS.replace("id: int, value: int, *", "id: dict, value: int = 1, *"))
