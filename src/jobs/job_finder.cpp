@@ -55,7 +55,7 @@ job_state state_in(message_state place) {
 
 /// Whether the next worker may make the message's jobs dead, also those that were cancelled before their worker died.
 bool may_end_as_crashed(const message& m) {
-  return (starts_once(m) && m.find_header(kHeaderBegun) != nullptr) || ends_with(m.queue, ".suspects");
+  return (starts_once(m) && m.find_header(kHeaderBegun) != nullptr) || is_suspects_queue(m.queue);
 }
 
 bool holds(const live_worker& worker, const browsed_message& held) {

@@ -144,7 +144,7 @@ std::string why_no_result(client& broker, const job_view& job, std::string task,
     }
     if (is_ordered(queue) || is_ordered(job.queue)) {
       const std::string name(unordered_queue(queue));
-      if (!has_reader(workers, name + ".ordered.*")) {
+      if (!has_reader(workers, all_ordered(name))) {
         return where + ": no worker takes the ordered jobs of queue \"" + name + '"' + other_queues(workers) +
                "; start one: leveret worker --ordered " + name;
       }

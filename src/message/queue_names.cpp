@@ -12,6 +12,7 @@ constexpr std::string_view kDead = ".dead";
 constexpr std::string_view kSuspects = ".suspects";
 constexpr std::string_view kOrdered = ".ordered";
 constexpr std::string_view kOrderedInfix = ".ordered.";
+constexpr std::string_view kAllOrdered = ".ordered.*";
 constexpr std::string_view kShardInfix = ".shard.";
 constexpr std::string_view kHigh = ".priority.high";
 constexpr std::string_view kLow = ".priority.low";
@@ -119,6 +120,10 @@ std::string priority_queue(std::string_view queue, std::string_view priority) {
   return name;
 }
 
+std::string high_queue(std::string_view queue) { return joined(queue, kHigh); }
+
+std::string low_queue(std::string_view queue) { return joined(queue, kLow); }
+
 job_priority priority_of(std::string_view queue) noexcept {
   queue = without_permit(queue);
   return ends_with(queue, kHigh)  ? job_priority::high
@@ -176,6 +181,10 @@ std::string_view unordered_queue(std::string_view queue) noexcept {
   const std::string_view base = before_number(queue, kOrderedInfix, kOrderedShards);
   return base.empty() ? queue : base;
 }
+
+std::string all_ordered(std::string_view queue) { return joined(queue, kAllOrdered); }
+
+std::string without_all_ordered(std::string_view queue) { return std::string(without(queue, kAllOrdered)); }
 
 std::string ordered_members_queue(std::string_view queue) { return joined(queue, kOrdered); }
 

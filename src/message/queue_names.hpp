@@ -10,7 +10,7 @@
 /// | `mail.ordered` | nothing: RabbitMQ uses it to count the consumers of the ordered queues |
 /// | `mail.shard.1`, `mail.shard.2`, … | jobs of `mail`, spread over several queues (shards.hpp) |
 /// | `mail.priority.high`, `mail.priority.low` | jobs of `mail` that start before or after the others |
-/// | `mail.with-permit` | jobs of `mail` that wait for a permit of their limit, or have one (gates.hpp) |
+/// | `mail.with-permit` | jobs of `mail` that wait for a permit of their limit, or have one |
 /// | `mail.priority.high.with-permit` | the urgent ones among them |
 /// | `mail.strict-order`, `mail.strict-order.suspects` | jobs of `mail` in strict order (turns.hpp), all their life |
 /// | `mail.over-1mib`, `mail.priority.high.over-1mib`, … | the large messages of these queues (large.hpp) |
@@ -69,6 +69,9 @@ void check_queue_name(const std::string& name);
 /// The queue for jobs of `queue` with the priority "high", "normal" or "low". Throws std::invalid_argument for any
 /// other word, and for an ordered queue.
 [[nodiscard]] std::string priority_queue(std::string_view queue, std::string_view priority);
+/// The same names without checks, to look for queues that need not exist.
+[[nodiscard]] std::string high_queue(std::string_view queue);
+[[nodiscard]] std::string low_queue(std::string_view queue);
 /// The priority that belongs to a queue's name.
 [[nodiscard]] job_priority priority_of(std::string_view queue) noexcept;
 /// `mail` for `mail.priority.high`. Other names stay unchanged.
@@ -100,6 +103,10 @@ void check_queue_name(const std::string& name);
 [[nodiscard]] bool is_ordered(std::string_view queue) noexcept;
 /// The queue to which an ordered queue belongs. Other names stay unchanged.
 [[nodiscard]] std::string_view unordered_queue(std::string_view queue) noexcept;
+/// `mail.ordered.*`: the ordered queues of `mail` in notes and reports.
+[[nodiscard]] std::string all_ordered(std::string_view queue);
+/// `mail` for `mail.ordered.*`. Other names stay unchanged.
+[[nodiscard]] std::string without_all_ordered(std::string_view queue);
 /// `mail.ordered`: see the table above.
 [[nodiscard]] std::string ordered_members_queue(std::string_view queue);
 [[nodiscard]] bool is_ordered_members_queue(std::string_view name) noexcept;

@@ -7,7 +7,6 @@
 
 #include "message/queue_names.hpp"
 #include "message/shards.hpp"
-#include "worker/former_queues.hpp"
 #include "worker/pauses.hpp"
 
 namespace leveret::core {
@@ -121,7 +120,7 @@ void consumed_queues::look_for_priorities(const consumed_queue& queue, const std
     }
     if (c_.broker.gates() != nullptr)
       names.insert(names.end(),
-                   {permit_queue(queue.name), permit_queue(queue.name + ".priority.high"), strict_queue(queue.name)});
+                   {permit_queue(queue.name), permit_queue(high_queue(queue.name)), strict_queue(queue.name)});
     for (std::size_t i = 0, small = names.size(); i < small; ++i) names.push_back(large_queue(names[i]));
     names.push_back(large_queue(queue.name));
   }

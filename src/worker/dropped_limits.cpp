@@ -27,7 +27,7 @@ void dropped_limits::follow() {
 void dropped_limits::look(const std::function<void()>& then) {
   const auto has_had_limits = [this](const std::string& queue) {
     const std::string name = std::string(kPriorityFact) + queue;
-    return facts_.has_fact(permit_queue(name)) || facts_.has_fact(permit_queue(name + ".priority.high")) ||
+    return facts_.has_fact(permit_queue(name)) || facts_.has_fact(permit_queue(high_queue(name))) ||
            facts_.has_fact(strict_queue(name));
   };
   const bool has_store = broker_.gates() != nullptr && broker_.index() != nullptr;

@@ -12,7 +12,6 @@
 namespace leveret::core {
 namespace {
 
-constexpr std::string_view kAllOrdered = ".ordered.*";
 /// Reading the reports of all workers is not cheap, so it is rare while no deployment is under way.
 constexpr std::chrono::minutes kLookWhenSettled{1};
 /// A deployment is taken to be under way for so long after the worker has found other former queues than before.
@@ -26,9 +25,6 @@ std::set<std::string> strings_in(std::string_view array) {
   return all;
 }
 
-/// `mail` for `mail.ordered.*`. Other names stay unchanged.
-std::string without_all_ordered(const std::string& queue) { return queue.substr(0, queue.find(kAllOrdered)); }
-
 /// The broker's queues for a noted one.
 std::vector<std::string> noted_parts(const std::string& queue) {
   const std::string base = without_all_ordered(queue);
@@ -36,8 +32,6 @@ std::vector<std::string> noted_parts(const std::string& queue) {
 }
 
 }  // namespace
-
-std::string all_ordered(const std::string& queue) { return queue + std::string(kAllOrdered); }
 
 void former_queues::declare(const worker_options& options, const registry& tasks, bool has_given_queues) {
   application_ = options.application;
@@ -172,8 +166,8 @@ void former_queues::warn_if_jobs_wait(const std::string& queue) {
   if (silent_.count(queue) != 0) return;
   const std::string base = without_all_ordered(queue);
   std::vector<std::string> parts = noted_parts(queue);
-  for (const std::string& part : {queue + ".priority.high", queue + ".priority.low", permit_queue(queue),
-                                  permit_queue(queue + ".priority.high"), strict_queue(queue), large_queue(queue)}) {
+  for (const std::string& part : {high_queue(queue), low_queue(queue), permit_queue(queue),
+                                  permit_queue(high_queue(queue)), strict_queue(queue), large_queue(queue)}) {
     if (facts_.has_fact(std::string(kPriorityFact) + part)) parts.push_back(part);
   }
   const std::string text = "jobs wait in \"" + queue +

@@ -18,9 +18,6 @@
 
 namespace leveret::core {
 
-/// `mail.ordered.*`: the ordered queues of `mail` in notes and reports.
-[[nodiscard]] std::string all_ordered(const std::string& queue);
-
 class former_queues {
  public:
   former_queues(transport& t, loop& l, log_sink& log, const pauses& facts, tracker& decisions)

@@ -14,7 +14,7 @@ namespace {
 /// The queue as its users write it: `mail` for `mail.shard.2`, `mail.ordered.0`, `mail.priority.high`.
 std::string name_of(std::string_view queue) {
   const std::string base = base_queue(queue);
-  return std::string(unordered_queue(is_shard(base) ? base.substr(0, base.rfind(".shard.")) : base));
+  return std::string(unordered_queue(without_shard(base)));
 }
 
 /// A row of all threads.

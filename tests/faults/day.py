@@ -14,7 +14,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 import leveret
-from leveret._admin.names import main_queue
+from leveret._base.queue_names import main_queue
 
 from faults.actions import ACTIONS, ADD_A_WORKER, FAULTS, OPERATORS
 from faults.application import note_sending, task_name, with_load

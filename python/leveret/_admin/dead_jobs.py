@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from leveret import _core
 from leveret._admin.jobs import NEWEST, DeadJob, page_for_all, records
-from leveret._admin.names import main_queue, without_suspects
 from leveret._admin.queues import QueueStats, family, has_some, known_queues, queues_to_search
 from leveret._admin.read_ahead import ahead
 from leveret._admin.search import Filter, Search, dead_records
@@ -20,6 +19,7 @@ from leveret._admin.steps import awaited, dead_children
 from leveret._admin.versions import of_version
 from leveret._base.errors import NotFound
 from leveret._base.long_action import LongAction
+from leveret._base.queue_names import main_queue, without_suspects
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator

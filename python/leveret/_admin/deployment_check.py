@@ -13,8 +13,7 @@ from leveret import _core
 from leveret._admin.argument_check import ArgumentCheck
 from leveret._admin.jobs import job_of, messages
 from leveret._admin.lookup import has_place
-from leveret._admin.names import STRICT, is_notice, is_ordered, main_queue
-from leveret._admin.queue_notes import ALL_ORDERED, DECLARED, notes_of
+from leveret._admin.queue_notes import DECLARED, notes_of
 from leveret._admin.queues import known_queues
 from leveret._admin.versions import highest_versions, versions_at
 from leveret._admin.wording import counted
@@ -22,6 +21,7 @@ from leveret._admin.workers import workers
 from leveret._base.clock import now
 from leveret._base.errors import Unsupported
 from leveret._base.job_ids import shown_id
+from leveret._base.queue_names import ALL_ORDERED, STRICT, as_reported, is_notice, is_ordered, main_queue
 from leveret._jobs.states import FINISHED
 from leveret._options.limits import gates_of
 from leveret._tasks.registry import AnyApp, ordered_queues
@@ -150,7 +150,7 @@ class DeploymentCheck:
     def _queues_given_to_workers(self) -> set[str]:
         """Return the queues that running workers read because of their options, and so will read with any code."""
         return {
-            _as_declared(queue)
+            as_reported(queue)
             for worker in workers(self._client)
             for queue in worker.queues
             if main_queue(queue) not in {*worker.task_queues, *map(main_queue, worker.written.get("former_queues", ()))}
@@ -237,7 +237,7 @@ class DeploymentCheck:
         return None
 
     def _unread(self, queue: str) -> _Fault | None:
-        if _as_declared(queue) in self._read:
+        if as_reported(queue) in self._read:
             return None
         option, jobs = ("--ordered", "ordered jobs") if is_ordered(queue) else ("--queue", "jobs")
         what = f"no worker would read the {jobs} of this queue; start one with {option} {main_queue(queue)}"
@@ -299,8 +299,3 @@ class DeploymentCheck:
                 what = f"they have begun with version {version}, and the task has {declared}; declare version={version}"
                 found[gates[gate].id] = _Fault("newer_version", what, str(version))
         return found
-
-
-def _as_declared(queue: str) -> str:
-    """Return the name that stands for a part of a queue. Workers may read a queue without its ordered jobs."""
-    return main_queue(queue) + (ALL_ORDERED if is_ordered(queue) or queue.endswith(ALL_ORDERED) else "")

@@ -15,7 +15,6 @@ from leveret import _core
 from leveret._admin.jobs import NEVER, Job, browse
 from leveret._admin.limits import in_other_lines, key_at, span
 from leveret._admin.lookup import CUT_SHORT, hook_errors, look_up
-from leveret._admin.names import is_notice, is_ordered, is_side_queue, main_queue, priority_queue
 from leveret._admin.pauses import paused_queues
 from leveret._admin.queue_notes import notes_of
 from leveret._admin.queues import known_queues, stats_of
@@ -30,6 +29,7 @@ from leveret._base.config import if_on_other_file
 from leveret._base.durations import duration
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import is_made, shown_id, with_slash
+from leveret._base.queue_names import ALL_ORDERED, is_notice, is_ordered, is_side_queue, main_queue, priority_queue
 from leveret._jobs.states import FINISHED
 from leveret._jobs.steps_format import UNDOES, WOKEN
 
@@ -270,7 +270,7 @@ def _of_unseen(client: Client, queue: str | None, running: list[WorkerReport]) -
             name = main_queue(stats.name)
             waiting[name] += stats.ready
             consumers[name] = max(consumers[name], stats.consumers or busy_readers(running, name))
-            if is_ordered(stats.name) and stats.ready and not any(f"{name}.ordered.*" in one.queues for one in running):
+            if is_ordered(stats.name) and stats.ready and not any(name + ALL_ORDERED in one.queues for one in running):
                 unread_ordered[name] = stats.name
     if queue and not waiting:
         return f'{begin} There is no queue "{queue}": no job was sent there.'

@@ -14,7 +14,6 @@ from leveret._admin.brokers import is_in_process
 from leveret._admin.finished import capped_jobs, jobs_without_record, recorded_jobs, steps_without_record
 from leveret._admin.job_filter import filter_of_arguments, undecided_text
 from leveret._admin.lookup import has_place
-from leveret._admin.names import without_suspects
 from leveret._admin.queues import has_some, known_queues
 from leveret._admin.search import Filter, all_jobs
 from leveret._admin.unfinished import unfinished_jobs
@@ -23,6 +22,7 @@ from leveret._base.clock import now
 from leveret._base.errors import NotFound, Unsupported
 from leveret._base.job_ids import is_made, shown_id, split_id, uuid_as_text, with_slash
 from leveret._base.long_action import LongAction, logged
+from leveret._base.queue_names import without_suspects
 from leveret._jobs.states import FINAL, FINISHED, UNSEEN
 
 if TYPE_CHECKING:

@@ -12,9 +12,9 @@ import msgspec
 from leveret import _core
 from leveret._admin.calls import part_of
 from leveret._admin.jobs import Job, job_of, sent
-from leveret._admin.names import main_queue
 from leveret._base.clock import now
 from leveret._base.job_ids import is_made, made_at
+from leveret._base.queue_names import main_queue
 from leveret._jobs.last_start import last_start
 from leveret._jobs.result_chunks import ChunkReader, Row
 from leveret._jobs.states import FINAL, UNSEEN

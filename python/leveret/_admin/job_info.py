@@ -13,9 +13,9 @@ from leveret._admin.dead_jobs import dead_with_id
 from leveret._admin.job_filter import filter_of_arguments
 from leveret._admin.jobs import Attempt, Job, Outcome, sent
 from leveret._admin.lookup import look_up
-from leveret._admin.names import main_queue
 from leveret._admin.search import all_jobs
 from leveret._base.job_ids import shown_id
+from leveret._base.queue_names import main_queue
 from leveret._jobs.states import JobState  # noqa: TC001 - pydantic reads the annotations
 from leveret._options.options import checked
 from leveret._tasks.spec import spec_of

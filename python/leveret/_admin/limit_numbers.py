@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from leveret import _core
 from leveret._admin.limit_keys import KeyType, key_text, key_type
 from leveret._admin.limits import key_of, limits_at
-from leveret._admin.names import STRICT
 from leveret._admin.wording import first_of
 from leveret._base.errors import NotFound, Unsupported
+from leveret._base.queue_names import STRICT
 from leveret._options.limits import at_most, gates_of
 from leveret._tasks.spec import spec_of
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from leveret._admin.names import main_queue
 from leveret._base.errors import Error
+from leveret._base.queue_names import main_queue
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

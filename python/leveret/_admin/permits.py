@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 from leveret import _core
 from leveret._admin.jobs import DeadJob
 from leveret._admin.limits import LimitInfo, Permit, key_at, keys
-from leveret._admin.names import main_queue, suspects_queue
 from leveret._admin.pauses import paused_queues
 from leveret._admin.queues import maybe
 from leveret._admin.workers import workers
 from leveret._base.job_ids import shown_id
+from leveret._base.queue_names import main_queue, suspects_queue
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

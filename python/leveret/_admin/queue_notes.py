@@ -9,16 +9,14 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from leveret._admin.names import is_ordered, main_queue, ordered_queue
 from leveret._base.errors import Error
+from leveret._base.queue_names import ALL_ORDERED, is_ordered, main_queue, ordered_queue
 
 if TYPE_CHECKING:
     from leveret._core import Client
 
 DECLARED = "declared/"
 """`kDeclaredFact` of src/worker/pauses.hpp."""
-ALL_ORDERED = ".ordered.*"
-"""In such a fact, this ending stands for the ordered queues of a queue."""
 _KINDS = ("queue/", "priority/")
 _MISSING = b"missing"
 _COUNTS_DEAD = b'{"counts_dead":true}'

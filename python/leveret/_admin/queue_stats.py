@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from leveret._admin.jobs import STATES
-from leveret._admin.names import main_queue
+from leveret._base.queue_names import main_queue
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -10,7 +10,13 @@ from typing import TYPE_CHECKING, Any
 
 from leveret import _core
 from leveret._admin.jobs import browse, sent
-from leveret._admin.names import (
+from leveret._admin.pauses import paused_queues
+from leveret._admin.queue_notes import notes_of
+from leveret._admin.queue_stats import QueueStats as QueueStats  # noqa: PLC0414 - others import it from here
+from leveret._admin.queue_stats import with_held_jobs
+from leveret._admin.workers import workers
+from leveret._base.errors import NotFound
+from leveret._base.queue_names import (
     STRICT,
     is_notice,
     is_side_queue,
@@ -22,12 +28,6 @@ from leveret._admin.names import (
     suspects_queue,
     without_suspects,
 )
-from leveret._admin.pauses import paused_queues
-from leveret._admin.queue_notes import notes_of
-from leveret._admin.queue_stats import QueueStats as QueueStats  # noqa: PLC0414 - others import it from here
-from leveret._admin.queue_stats import with_held_jobs
-from leveret._admin.workers import workers
-from leveret._base.errors import NotFound
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

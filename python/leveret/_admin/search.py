@@ -18,12 +18,12 @@ from leveret._admin.finished import Record, jobs_of, record_pages
 from leveret._admin.job_filter import Filter as Filter  # noqa: PLC0414 - others import it from here
 from leveret._admin.jobs import NEWEST, STATES, Job, Message, job_of, messages, page_for_all, records
 from leveret._admin.lookup import has_place
-from leveret._admin.names import main_queue
 from leveret._admin.queues import QueueStats, has_some, known_queues
 from leveret._admin.read_ahead import ahead
 from leveret._admin.versions import of_version
 from leveret._admin.wording import joined
 from leveret._base.errors import Unsupported
+from leveret._base.queue_names import main_queue
 from leveret._jobs.states import FINAL
 
 if TYPE_CHECKING:

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, NamedTuple
 from leveret import _core
 from leveret._admin.jobs import Job, Message, messages, read_messages
 from leveret._admin.lookup import has_place
-from leveret._admin.names import is_notice, main_queue
 from leveret._admin.queues import has_some, known_queues
 from leveret._admin.versions import of_version
 from leveret._base.job_ids import is_made
+from leveret._base.queue_names import is_notice, main_queue
 from leveret._jobs.states import UNFINISHED
 
 if TYPE_CHECKING:

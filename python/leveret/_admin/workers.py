@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from leveret._admin.names import is_notice, main_queue
 from leveret._base.job_ids import shown_id
+from leveret._base.queue_names import is_notice, main_queue
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
+from leveret._base.queue_names import STRICT, ordered_queue
 from leveret._options.headers import NO_HEADERS
 from leveret._options.idempotency import Once
 from leveret._options.options import CHECKS, checked
@@ -109,7 +110,7 @@ class Settings(NamedTuple):
 
         if key is None:
             return _core.priority_queue(self.queue, self.priority), 1
-        return f"{self.queue}.strict-order" if self.ordered == "strict" else _core.ordered_queue(self.queue, key), 1
+        return self.queue + STRICT if self.ordered == "strict" else _core.ordered_queue(self.queue, key), 1
 
     def writer(self, compiled: Compiled) -> LineWriter:
         """Return the object that writes jobs as JSON."""
@@ -172,7 +173,7 @@ class Settings(NamedTuple):
         if self.ordered == "strict":
             _core.check_queue_name(self.destination("")[0])
         elif self.ordered:
-            _core.check_queue_name(f"{self.queue}.ordered.{_core.ordered_shards - 1}")
+            _core.check_queue_name(ordered_queue(self.queue, _core.ordered_shards - 1))
 
 
 def _check_strict(settings: Settings) -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from leveret._admin.names import is_notice, main_queue
+from leveret._base.queue_names import is_notice, main_queue
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.task import Task
 from leveret._types.reference_codec import split_lines

@@ -15,6 +15,7 @@ from leveret import _core
 from leveret._base.blocking import new_lock
 from leveret._base.clock import now
 from leveret._base.errors import Unsupported, Waiting
+from leveret._base.queue_names import is_ordered
 from leveret._workflows.waiting import Wait, among, final, is_wait, wait_of
 
 if TYPE_CHECKING:
@@ -141,8 +142,7 @@ class Run:
     @property
     def is_ordered(self) -> bool:
         """Whether the job's queue is."""
-        _, found, shard = self.job.queue.rpartition(".ordered.")
-        return bool(found and shard.isdigit())
+        return is_ordered(self.job.queue)
 
     @property
     def is_cut_off(self) -> bool:

@@ -14,6 +14,8 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlsplit
 
+from leveret._base.queue_names import ENDING, example_parts
+
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
@@ -52,8 +54,6 @@ _HARM_TO_STREAMS = {
 }
 """The streams whose old messages count. A policy's retention wins over a stream's own."""
 _FACTS_BYTES = 40_000_000
-_ENDINGS = ("", ".dead", ".suspects", ".shard.1", ".ordered.0", ".priority.high", ".with-permit", ".over-1mib")
-"""Of the queues that belong to one: an example of each kind."""
 _OF_QUEUES = {"all", "queues", "quorum_queues"}
 _OF_STREAMS = {"all", "queues", "streams"}
 
@@ -101,10 +101,7 @@ def policies(queues: Sequence[str], version: tuple[int, int], longest_job: float
     wanted = [Policy("leveret", r"^leveret\.", spread, queues=own)]
     for queue in queues:
         name = re.escape(queue).replace(r"\-", "-")
-        parts = r"\.(shard|ordered)\.[0-9]+|\.priority\.(high|low)|(\.priority\.high)?\.with-permit|\.strict-order"
-        pattern = rf"^{name}({parts})?(\.dead|\.suspects|\.over-1mib)?$"
-        names = tuple(queue + ending for ending in _ENDINGS)
-        wanted.append(Policy(f"leveret.{queue}", pattern, {**spread, **held}, queues=names))
+        wanted.append(Policy(f"leveret.{queue}", f"^{name}{ENDING}$", spread | held, queues=example_parts(queue)))
     return wanted
 
 

@@ -13,9 +13,9 @@ import msgspec
 
 from leveret import _core
 from leveret._admin.default_queue import DEFAULT_QUEUE
-from leveret._admin.names import is_ordered, main_queue
 from leveret._base.config import lookup
 from leveret._base.errors import Error
+from leveret._base.queue_names import is_ordered, main_queue
 from leveret._options.settings import Settings
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.registry import sender_of

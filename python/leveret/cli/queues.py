@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 import click
 
 from leveret._admin.brokers import store_outage
-from leveret._admin.names import main_queue
 from leveret._admin.queues import Queue, list_queues
+from leveret._base.queue_names import main_queue
 from leveret.cli import _common, _unread_check
 
 if TYPE_CHECKING:

@@ -13,11 +13,11 @@ from leveret._admin.jobs import Attempt, Job, sent
 from leveret._admin.learned import learned_by
 from leveret._admin.limits import find_limits
 from leveret._admin.lookup import Details, find_job, look_up
-from leveret._admin.names import main_queue
 from leveret._admin.result_cap import read_cap
 from leveret._admin.steps import KeptStep, children_of, having_steps, steps_of
 from leveret._base.errors import Error, NotFound, PublishRefused, Unsupported
 from leveret._base.job_ids import shown_id, with_slash
+from leveret._base.queue_names import main_queue
 from leveret.dashboard import job_lists
 from leveret.dashboard.errors import Refused, status_of
 from leveret.dashboard.filters import ON_PAGE

@@ -24,7 +24,7 @@ import msgspec
 from leveret import _core
 from leveret._admin.brokers import is_in_process
 from leveret._admin.causes import VARIES, cause_of
-from leveret._admin.names import is_notice
+from leveret._base.queue_names import is_notice
 from leveret.dashboard.health import Recent
 
 if TYPE_CHECKING:

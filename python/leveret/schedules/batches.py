@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
+from leveret._base.queue_names import is_ordered
 from leveret._base.tick_ids import message_id
 from leveret.schedules.state import Burst, State
 
@@ -97,8 +98,8 @@ def pack(sending: Iterable[Sending], noted: Mapping[str, Burst]) -> list[Packet]
     together: dict[tuple[str, int, _Route], list[Sending]] = {}
     for each in sending:
         definition = each.entry.definition
-        is_ordered = definition.strict_key or ".ordered." in definition.queue
-        if each.chosen or definition.once or definition.max_crashes == 1 or is_ordered:
+        has_order = definition.strict_key or is_ordered(definition.queue)
+        if each.chosen or definition.once or definition.max_crashes == 1 or has_order:
             packets.append(Packet(each.message, [each]))
             continue
         burst = noted.get(definition.name)

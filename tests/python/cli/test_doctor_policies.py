@@ -74,3 +74,10 @@ def test_only_the_policy_that_applies_is_told() -> None:
 def test_from_4_3_on_the_jobs_of_a_lost_server_return_soon() -> None:
     earlier = policies(["mail"], (4, 2), 3600)
     assert compare(policies(["mail"], (4, 3), None)[1], earlier) == "consumer-disconnected-timeout is None, not 5000"
+
+
+@pytest.mark.parametrize("pattern", ["strict-order$", r"priority\.low$", r"high\.with-permit\.over-1mib$"])
+def test_a_policy_for_any_part_of_a_queue_is_a_rival(pattern):
+    _, ours = policies(["mail"], VERSION, None)
+    assert all(map(ours.matches, ours.queues))
+    assert winning(ours, [theirs({"message-ttl": 1000}, 500, pattern)]).priority == 501

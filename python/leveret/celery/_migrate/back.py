@@ -11,10 +11,10 @@ import msgspec
 
 from leveret import _core
 from leveret._admin.jobs import messages
-from leveret._admin.names import is_suspects, main_queue
 from leveret._admin.queues import known_queues
 from leveret._admin.workers import workers
 from leveret._base.job_ids import made_at, shown_id
+from leveret._base.queue_names import is_suspects, main_queue
 from leveret._jobs.states import FINISHED
 from leveret._tasks.publishing import connection_of
 from leveret._types.arguments import JobLine, arguments, parameters_of
