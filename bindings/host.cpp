@@ -15,6 +15,7 @@
 #include "sending/chosen_id.hpp"
 #include "transports/default_url.hpp"
 #include "transports/transport.hpp"
+#include "worker/causes.hpp"
 
 namespace leveret::bindings {
 
@@ -44,6 +45,7 @@ void init_host(nb::module_& m) {
   m.def(
       "read_size", &core::read_size, nb::arg("text"), nb::arg("plain") = 1,
       "The bytes of a text such as 256MB or 1.5Gi. A number alone counts in `plain` bytes. None if it is not a size.");
+  m.def("cause_of", &core::cause_of, nb::arg("error"), "The cause under which workers count an error.");
   m.def("wall_clock", &core::wall_clock_now, "Milliseconds since 1970, by the clock that makes jobs due.");
   m.def("chosen_job_id", &core::chosen_job_id, nb::arg("id"),
         "The `id` in the line of a job whose id the application chose. Raises ValueError if the id is invalid.");

@@ -13,7 +13,7 @@
 namespace leveret::core {
 
 /// The first line of an error, with `#` for each word that has a digit. The exception's type stays, and so does a code
-/// such as an HTTP status. python/leveret/_admin/causes.py must give the same text.
+/// such as an HTTP status. At most 200 bytes.
 [[nodiscard]] std::string cause_of(std::string_view error);
 /// At most `bytes` of the first line of an error, and no half character at the end.
 [[nodiscard]] std::string_view first_line(std::string_view error, std::size_t bytes);
