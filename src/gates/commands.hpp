@@ -139,7 +139,7 @@ struct limit_variant {
 /// supplies all that the store may choose.
 struct admission {
   std::vector<limit_variant> limits;  ///< at least one
-  std::vector<header> admitted;       ///< with all permits. Those of `limits` are its last gates
+  std::vector<header> admitted;       ///< with all permits
 };
 
 /// Parks a message with a single job, and creates its queue if necessary.

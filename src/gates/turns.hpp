@@ -1,5 +1,5 @@
 /// Strict order: a job runs only while it has the *turn* of its key, which is the only permit of the key's gate.
-/// See docs/adr/0088-turns-numbers-and-priorities-at-gates.md.
+/// See docs/adr/0058-gates.md.
 ///
 /// The sender marks the message with `ask_for_turn`, and a store with gates parks it in the transaction that publishes
 /// it. The turn is the first gate in kHeaderPermit, and each later message of the job takes it along.

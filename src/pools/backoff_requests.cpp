@@ -4,7 +4,6 @@
 #include <string_view>
 #include <utility>
 
-#include "base/faults.hpp"
 #include "base/system.hpp"
 #include "codec/json_fields.hpp"
 #include "codec/record_lines.hpp"
@@ -42,7 +41,7 @@ bool backoff_requests::take(packed_line line, const line_returner::charged& char
     counts = {charged.failure.next_retry_count};
   }
   if (counts.empty()) return false;
-  const std::chrono::milliseconds wait(faults::threshold("LEVERET_BACKOFF_WAIT_MS", kBackoffWaitMs));
+  const std::chrono::milliseconds wait(kBackoffWaitMs);
   waiting_.push_back({line, charged.failure, std::string(charged.who.result_id), charged.who.result_line,
                       std::move(counts), pool_.loop_->now() + wait});
   return true;
