@@ -130,8 +130,13 @@ bool end_delay(broker& b, const std::string& name, const std::string& message_id
 bool replace_waiting(connection& c, job_replacement what, unix_ms now, touched_queues& touched) {
   const claim key = claim_of(what.successor).value_or(claim{});
   if (!c.at->claimed.is_held_by(key, now)) return false;
-  if (!what.seen) c.at->claimed.release_key({key.key, key.job});
-  if (!what.seen || !end_waiting(c, {{std::move(*what.seen)}}, now, touched).front()) return false;
+  if (!what.seen) {
+    c.at->claimed.release_key({key.key, key.job});
+    return false;
+  }
+  std::vector<waiting_change> changes(1);
+  changes.front().seen = std::move(*what.seen);
+  if (!end_waiting(c, std::move(changes), now, touched).front()) return false;
   publish_staged(c, std::move(what.successor), now, touched);
   return true;
 }
