@@ -16,7 +16,7 @@ nb::object text(std::string_view utf8) {
 }
 
 std::string utf8(nb::handle str) {
-  const nb::bytes bytes = nb::steal<nb::bytes>(PyUnicode_AsEncodedString(str.ptr(), "utf-8", "replace"));
+  const auto bytes = nb::steal<nb::bytes>(PyUnicode_AsEncodedString(str.ptr(), "utf-8", "replace"));
   if (!bytes.is_valid()) throw nb::python_error();
   return {bytes.c_str(), bytes.size()};
 }
@@ -175,6 +175,7 @@ PyObject* binder::make_typed(const parameter_in& p, const leveret_argument& valu
   try {
     const nb::module_ typed = nb::module_::import_("leveret._types.type_tags");
     if (!types_.is_valid()) {
+      // NOLINTNEXTLINE(bugprone-unchecked-optional-access): only called for a job that has types
       const std::string json = core::to_json(*job_.value_types);
       types_ = typed.attr("parse")(nb::bytes(json.data(), json.size()));
       names_class_ = json.find(R"(["class",)") != std::string::npos;

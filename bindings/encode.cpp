@@ -85,7 +85,7 @@ std::string repr_of(PyObject* value) {
     PyErr_Clear();
     return "?";
   }
-  std::string out = nb::cast<std::string>(nb::steal<nb::str>(text));
+  auto out = nb::cast<std::string>(nb::steal<nb::str>(text));
   if (out.size() > 60) out = out.substr(0, 57) + "...";
   return out;
 }

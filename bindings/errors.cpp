@@ -22,7 +22,7 @@ PyObject* class_of(errc code) noexcept {
 
 void raise(std::exception_ptr caught) {
   try {
-    std::rethrow_exception(caught);
+    std::rethrow_exception(std::move(caught));
   } catch (const error& e) {
     PyErr_SetString(class_of(e.code()), e.what());
   }

@@ -12,6 +12,7 @@
 #include <nanobind/stl/tuple.h>
 #include <pthread.h>
 
+#include <tuple>
 #include <atomic>
 #include <chrono>
 #include <memory>
@@ -59,17 +60,17 @@ const python_parts& python() {
 class python_context final : public core::handler_context {
  public:
   void enter() override {
-    if (state_ == nullptr) {
+    if (thread_state == nullptr) {
       static_cast<void>(PyGILState_Ensure());
     } else {
-      PyEval_RestoreThread(state_);
+      PyEval_RestoreThread(thread_state);
     }
   }
-  void leave() override { state_ = PyEval_SaveThread(); }
+  void leave() override { thread_state = PyEval_SaveThread(); }
   void end_thread() override {
-    if (state_ == nullptr) return;
-    PyEval_RestoreThread(state_);
-    state_ = nullptr;
+    if (thread_state == nullptr) return;
+    PyEval_RestoreThread(thread_state);
+    thread_state = nullptr;
     PyGILState_Release(PyGILState_UNLOCKED);
   }
   void interrupt(std::string_view job_id) override { interrupt_job(job_id); }
@@ -77,12 +78,12 @@ class python_context final : public core::handler_context {
   [[nodiscard]] std::optional<std::string> stack_of(std::string_view job_id) override { return stack_of_job(job_id); }
 
  private:
-  static thread_local PyThreadState* state_;
+  static thread_local PyThreadState* thread_state;
 };
-thread_local PyThreadState* python_context::state_ = nullptr;
+thread_local PyThreadState* python_context::thread_state = nullptr;
 
 python_context& the_context() {
-  static python_context* const context = new python_context;  // pools may outlive static objects
+  static auto* const context = new python_context;  // pools may outlive static objects
   return *context;
 }
 
@@ -550,7 +551,7 @@ void add_handlers(nb::handle handlers, core::registry& into) {
     if (const std::string why = into.add(task, source, &the_context(), hard_limit); !why.empty()) {
       throw std::invalid_argument("cannot start a worker: " + why);
     }
-    static_cast<void>(handler.release());  // the registry owns it now
+    std::ignore = handler.release();  // the registry owns it now
   }
 }
 

@@ -216,6 +216,7 @@ bool line_writer::write_positional(call& c) const {
   }
   for (std::size_t i = known; i < c.given; ++i) {
     if (i != 0) c.out.push(',');
+    // NOLINTNEXTLINE(bugprone-unchecked-optional-access): without it, further arguments were refused above
     if (!write_value(c, *sig_->var_positional, c.arg(i), {i, nullptr})) return false;
   }
   if (any) c.out.push(']');

@@ -64,7 +64,7 @@ class line_writer {
   static void note_type(call& c, const nb::object& type, const place& where);
   const parameter* find(PyObject* name, std::size_t& position) const;
   [[nodiscard]] bool refuse_value(const call& c, const place& where) const;
-  bool refuse(const std::string& text) const;
+  [[nodiscard]] bool refuse(const std::string& text) const;
 
   std::shared_ptr<const signature> sig_;
   std::string head_;  ///< {"task":"…"

@@ -138,7 +138,7 @@ class embedded_worker {
 
   /// For the child after a fork: the worker's threads do not exist there, so it can neither be used nor stopped.
   void abandon() noexcept {
-    static_cast<void>(worker_.release());
+    std::ignore = worker_.release();
     kept_ = nullptr;  // the parent's threads may have had its lock
     leave_behind();
   }
@@ -165,7 +165,7 @@ class embedded_worker {
     return *worker_;
   }
   /// Never frees what threads of this process or its parent may still use.
-  void leave_behind() noexcept { static_cast<void>(used_.release()); }
+  void leave_behind() noexcept { std::ignore = used_.release(); }
 
   struct used_by_threads {
     used_by_threads(const std::string& log_level, bool keep_log) {
@@ -266,7 +266,7 @@ void init_worker(nb::module_& m) {
       nb::sig("def measure_bounds() -> tuple[float, ...]"),
       "The upper bounds, in seconds, of the durations that `worker_measures` counts together.");
   m.def("priority_queue", &core::priority_queue, nb::arg("queue"), nb::arg("priority"),
-        "The queue for jobs of a queue with priority \"high\", \"normal\" or \"low\". Raises ValueError.");
+        R"(The queue for jobs of a queue with priority "high", "normal" or "low". Raises ValueError.)");
   m.def(
       "load_plugins",
       [](const std::vector<std::string>& plugins) {

@@ -221,6 +221,7 @@ class parameter_list {
   bool has_fields_ = false;
 };
 
+// NOLINTNEXTLINE(modernize-use-string-view): it must have the type of `type_name`
 inline std::string bytes_argument_name(int /*depth*/) { return "string or array of integer 0 to 255"; }
 
 template <class P>

@@ -66,7 +66,8 @@ class stack_watch : public std::type_info {
     return thrown_from.count < thrown_from.frames.size() ? 0 : 5;
   }
 };
-// NOLINTNEXTLINE(cert-err58-cpp): its constructor throws nothing
+// Its constructor throws nothing, and its symbol has a fixed name.
+// NOLINTNEXTLINE(cert-err58-cpp,bugprone-throwing-static-initialization,readability-identifier-naming)
 inline const stack_watch watch_of_thrown __asm__("_ZTI14leveret_thrown");
 
 #endif

@@ -36,6 +36,7 @@ class memory_transport final : public database_transport {
   memory_transport(const std::string& url, loop& l, const transport_limits& lim)
       : broker_(join_broker(url)), c_(std::make_shared<connection>(broker_, l, lim)) {}
 
+  // NOLINTNEXTLINE(bugprone-exception-escape): it throws only without memory
   ~memory_transport() override { end(fate::closed); }
 
   [[nodiscard]] broker_behaviour behaviour() const override {

@@ -577,6 +577,7 @@ TEST(Writer, DoublesReadBackAsTheSameDouble) {
     ASSERT_EQ(host().kind(v), LEVERET_DOUBLE) << w.text();
     double back = 0;
     ASSERT_EQ(host().get_double(v, &back), 1);
+    // NOLINTNEXTLINE(bugprone-suspicious-memory-comparison): the bits must be the same
     ASSERT_EQ(std::memcmp(&back, &value, sizeof value), 0) << w.text();
   }
 }

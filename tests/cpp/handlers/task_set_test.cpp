@@ -208,7 +208,6 @@ struct broken : std::runtime_error {
 /// How a handler's exception is recorded, apart from the paragraph that says where.
 template <class Throw>
 std::string recorded(Throw&& raise) {
-  std::string text;
   const ended end = one_task([&raise] { raise(); })();
   EXPECT_EQ(end.outcome, LEVERET_FAILED);
   const std::string where = "\n\nTraceback (most recent call last):\n  in a C++ task: t";

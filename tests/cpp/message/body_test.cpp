@@ -18,7 +18,7 @@ using leveret::core::shared_bodies;
 
 namespace {
 
-const shared_bodies shared;  // before any body, as it must be
+const shared_bodies kShared;  // before any body, as it must be
 
 constexpr std::size_t kFullBatch = std::size_t{64} << 10;
 
@@ -85,14 +85,14 @@ TEST(body, of_a_full_batch_has_the_memory_of_one_that_is_gone) {
 
 TEST(body, of_a_full_batch_can_be_read_by_who_has_the_descriptor) {
   const body b(std::string(kFullBatch, 'x') + "end");
-  const auto at = shared.find(b);
+  const auto at = kShared.find(b);
   ASSERT_TRUE(at);
   std::string read(b.size() + body::kPadding, '?');
-  ASSERT_EQ(pread(shared.memory(), read.data(), read.size(), static_cast<off_t>(*at)),
+  ASSERT_EQ(pread(kShared.memory(), read.data(), read.size(), static_cast<off_t>(*at)),
             static_cast<ssize_t>(read.size()));
   EXPECT_EQ(read, std::string(b.view()) + std::string(body::kPadding, '\0'));
-  EXPECT_FALSE(shared.find(body(std::string(100, 'x'))));
-  EXPECT_FALSE(shared.find(body()));
+  EXPECT_FALSE(kShared.find(body(std::string(100, 'x'))));
+  EXPECT_FALSE(kShared.find(body()));
   EXPECT_EQ(shared_bodies().find(b), at);  // whoever asks again
 }
 #endif

@@ -12,7 +12,7 @@ TEST(packer, cuts_only_between_lines_and_keeps_their_order_and_number) {
   std::mt19937 random(3);
   for (int round = 0; round < 200; ++round) {
     const std::size_t most = 1 + random() % 200;
-    const std::uint32_t most_jobs = static_cast<std::uint32_t>(1 + random() % 20);
+    const auto most_jobs = static_cast<std::uint32_t>(1 + random() % 20);
     packer p(most, most_jobs);
     std::string expected;
     const auto lines = static_cast<std::uint32_t>(random() % 100);

@@ -681,7 +681,7 @@ TEST(processes, a_child_is_replaced_after_so_many_jobs) {
 
 TEST(processes, a_child_that_ends_before_it_is_ready_fails_the_start) {
   process_settings settings = settings_for(1, 1);
-  settings.command.push_back("--broken");
+  settings.command.emplace_back("--broken");
   process_pool pool(std::move(settings));
   try {
     (void)pool.start();

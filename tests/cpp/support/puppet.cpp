@@ -11,6 +11,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include <tuple>
 #include <cerrno>
 #include <cstdlib>
 #include <cstring>
@@ -202,8 +203,8 @@ class stage {
     if (child < 0) system_error("fork");
     if (child > 0) ::_exit(0);
     // What the parent had open is left alone.
-    static_cast<void>(subscription_.release());
-    static_cast<void>(session_.release());
+    std::ignore = subscription_.release();
+    std::ignore = session_.release();
     forked_ = true;
     taken_.clear();
     return "ok";

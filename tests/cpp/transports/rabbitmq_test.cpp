@@ -208,6 +208,7 @@ TEST(rabbitmq_tls, checks_the_certificate_and_carries_everything) {
       "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=localhost "
       "-addext subjectAltName=DNS:localhost,IP:127.0.0.1 -keyout " +
       key + " -out " + certificate + " 2>/dev/null";
+  // NOLINTNEXTLINE(bugprone-command-processor): the test's own command
   ASSERT_EQ(std::system(make_certificate.c_str()), 0) << "openssl (Debian package openssl) is missing";
   ::chmod(key.c_str(), 0644);  // the broker may be another user
   ::chmod(folder, 0755);
@@ -232,6 +233,7 @@ TEST(rabbitmq_tls, checks_the_certificate_and_carries_everything) {
 
   ASSERT_EQ(::setenv("SSL_CERT_FILE", certificate.c_str(), 1), 0);
   // By its name too; a bare machine without /etc/hosts has none, and says so.
+  // NOLINTNEXTLINE(bugprone-command-processor): the test's own command
   const bool has_name = std::system("getent hosts localhost >/dev/null") == 0;
   const std::string named = why_not_open("amqps://localhost:" + port + "/");
   EXPECT_TRUE(has_name ? named == "opened" : named.find("localhost") != std::string::npos) << named;

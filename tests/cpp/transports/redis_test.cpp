@@ -209,6 +209,7 @@ TEST(redis_tls, checks_the_certificate_and_carries_everything) {
   const test::folder files;
   const std::string key = files.file("key.pem");
   const std::string certificate = files.file("certificate.pem");
+  // NOLINTNEXTLINE(bugprone-command-processor): the test's own command
   ASSERT_EQ(std::system(("openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj "
                          "/CN=localhost -addext subjectAltName=DNS:localhost,IP:127.0.0.1 -keyout " +
                          key + " -out " + certificate + " 2>/dev/null")

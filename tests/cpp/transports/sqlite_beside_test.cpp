@@ -87,7 +87,7 @@ void look_from_another_process(const std::string& path) { EXPECT_EQ(other_proces
 void read_all_files(const folder& f) {
   for (const auto& entry : std::filesystem::directory_iterator(f.path())) {
     std::ifstream file(entry.path(), std::ios::binary);
-    const std::string content{std::istreambuf_iterator<char>(file), {}};
+    [[maybe_unused]] const std::string content{std::istreambuf_iterator<char>(file), {}};
   }
 }
 
@@ -204,6 +204,7 @@ TEST(sqlite_beside, a_forked_child_does_not_keep_the_locks_of_its_dead_parent) {
 }  // namespace
 }  // namespace leveret::core
 
+// NOLINTNEXTLINE(bugprone-exception-escape): that fails the test
 int main(int argc, char** argv) {
   if (const auto code = leveret::test::run_puppet(argc, argv)) return *code;
   if (argc == 3 && std::strcmp(argv[1], "--look") == 0) return leveret::core::look(argv[2]);

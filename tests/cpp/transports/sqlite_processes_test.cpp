@@ -342,7 +342,7 @@ TEST(sqlite_processes, a_child_forked_amid_its_parents_commits_finds_no_lock_hel
         const publish_outcome o = mine->publish(make_message("q", "child\n"));
         mine->close();
         code = o.status == publish_status::accepted ? 0 : 2;
-      } catch (const std::exception&) {
+      } catch (const std::exception&) {  // NOLINT(bugprone-empty-catch): the exit code tells it
       }
       ::_exit(code);
     }

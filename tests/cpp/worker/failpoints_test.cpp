@@ -74,6 +74,7 @@ std::string name_of(const ::testing::TestParamInfo<moment>& info) {
   return info.param.point + "_" + info.param.broker + "_" + info.param.pool;
 }
 
+// NOLINTNEXTLINE(readability-identifier-naming): GoogleTest's name
 void PrintTo(const moment& m, std::ostream* out) { *out << m.point << ":KILL:" << m.hit; }
 
 /// One run of a job: its id, and how often it had been tried before.

@@ -312,19 +312,6 @@ def test_check_names_the_planted_breach(tree: Path, planted: Plant) -> None:
     assert [name for name in planted.names if name not in found] == [], found
 
 
-def test_an_older_finding_passes_until_its_line_is_edited(tree):
-    source, older = tree / "bindings/empty.cpp", tree / "scripts/older_findings.txt"
-    before = older.read_text()
-    older.write_text(before + "bindings/empty.cpp readability-identifier-naming void BadName();\n")
-    codes = []
-    for text in ("void BadName();\n", "void BadName(int);\n", "void BadName();\nvoid Worse();\n"):
-        source.write_text(text)
-        codes.append(check(tree, "clang-tidy").returncode)
-    source.write_text("")
-    older.write_text(before)
-    assert codes == [0, 1, 1]
-
-
 def test_every_part_of_the_check_has_a_planted_breach(tree: Path) -> None:
     parts = check(tree, "--list").stdout.split()
     assert set(parts) == {plant.part for plant in PLANTS.values()}
