@@ -12,7 +12,6 @@
 #include <nanobind/stl/tuple.h>
 #include <pthread.h>
 
-#include <tuple>
 #include <atomic>
 #include <chrono>
 #include <memory>
@@ -20,6 +19,7 @@
 #include <stdexcept>
 #include <string>
 #include <string_view>
+#include <tuple>
 
 #include "arguments.hpp"
 #include "codec/codec.hpp"

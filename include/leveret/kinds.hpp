@@ -258,7 +258,8 @@ std::string type_name(int depth) {
   } else if constexpr (kIsReal<T>) {
     return "number";
   } else if constexpr (std::is_same_v<T, std::string> || std::is_same_v<T, std::string_view> ||
-                       std::is_same_v<T, const char*> || std::is_same_v<T, char*>) {  // NOLINT(bugprone-branch-clone): a branch for each kind
+                       std::is_same_v<T, const char*> ||
+                       std::is_same_v<T, char*>) {  // NOLINT(bugprone-branch-clone): a branch for each kind
     return "string";
   } else if constexpr (std::is_same_v<T, json>) {
     return "anything";

@@ -147,3 +147,10 @@ int main(int argc, char** argv) {
   }
   return 0;
 }
+
+// Some jobs crash on purpose. A sanitizer would turn their signal into an exit code.
+#ifdef __SANITIZE_ADDRESS__
+extern "C" [[gnu::visibility("default")]] const char* __asan_default_options() { return "handle_segv=0"; }
+#elif defined(__SANITIZE_THREAD__)
+extern "C" [[gnu::visibility("default")]] const char* __tsan_default_options() { return "handle_segv=0"; }
+#endif

@@ -11,7 +11,6 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include <tuple>
 #include <cerrno>
 #include <cstdlib>
 #include <cstring>
@@ -21,6 +20,7 @@
 #include <memory>
 #include <sstream>
 #include <stdexcept>
+#include <tuple>
 
 #include "cpp/support/session.hpp"
 #include "message/claim.hpp"
