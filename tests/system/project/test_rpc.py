@@ -284,6 +284,27 @@ def test_replies_outlast_a_worker_that_is_killed_after_it_has_stored_their_resul
     assert len(caller.runs()) == 5
 
 
+@pytest.mark.parametrize("store", ["sqlite", POSTGRESQL])
+def test_replies_that_rabbitmq_refuses_outlast_the_commands_that_have_ended_their_jobs(connect, store):
+    caller = connect(store)
+    caller.channel.queue_declare("full", durable=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    with caller.worker() as worker:
+        for name, what in ("done", "reject"), ("cancelled", "later"), ("purged", "later"):
+            caller.send(name, {"do": what}, message_id=name, reply_to="full")
+        until(lambda: caller.site.stats()["delayed"] == 2, "two retries wait")
+        until(lambda: caller.site.stats()["dead"] == 1 and caller.owed() == 0, "a dead job's reply fills the queue")
+        worker.stop()
+    caller.run("dead", "done", "done/1", "--queue", "calls", "--yes")
+    caller.run("jobs", "cancel", "cancelled/1")
+    caller.run("purge", "calls", "--yes")
+    assert caller.owed() == 3
+    assert caller.channel.basic_get("full", auto_ack=True)[0]
+    reader = Caller(caller.site, caller.channel, "full")
+    with caller.worker():
+        states = {name: reply.get("state") for name, reply in reader.take(3).items()}
+    assert states == {"done": None, "cancelled": "cancelled", "purged": "cancelled"}
+
+
 @pytest.mark.nightly("waits until replies are due")
 def test_the_outbox_keeps_a_refused_reply_for_an_hour_and_drops_that_of_a_caller_who_has_gone(connect):
     caller = connect("sqlite")
