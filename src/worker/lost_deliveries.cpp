@@ -35,6 +35,12 @@ void lost_deliveries::on_ended(held_delivery&& a) {
     if (starts_once(w.what().msg) && !c_.stopping) excuse(w.what().msg.id);
     return;
   }
+  // Another worker may have made it dead. A replay would then repeat its effects.
+  if (starts_once(w.what().msg) && w.succeeded_lines() > 0) {
+    c_.log.log(LEVERET_WARNING, "settle_fenced", c_.returner.identify(w.what().msg, w.line(0), 0).id,
+               "the job has succeeded, but this worker no longer holds it; if it is dead as crashed, do not replay "
+               "it, but use leveret dead done");
+  }
   const delivery_token token = w.token();
   ended_.emplace(token, std::move(a));
   c_.events.after(c_.settings.lost_outcomes_stay, [this, token] { ended_.erase(token); });
