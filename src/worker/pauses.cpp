@@ -55,6 +55,12 @@ bool pauses::has_fact(std::string_view prefix) const {
   return first != names_.end() && std::string_view(*first).substr(0, prefix.size()) == prefix;
 }
 
+unix_ms pauses::last_erase() const noexcept {
+  std::int64_t nanoseconds = 0;
+  std::from_chars(erasure_.data(), erasure_.data() + erasure_.size(), nanoseconds);
+  return nanoseconds / 1'000'000;
+}
+
 void pauses::take(const changed_facts& found) {
   revision_ = found.revision;
   if (found.all) {

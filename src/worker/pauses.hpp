@@ -60,6 +60,8 @@ class pauses {
   [[nodiscard]] bool has_fact(std::string_view prefix) const;
   /// When this worker last learned that jobs were erased (python/leveret/_admin/erasing.py). 0: never.
   [[nodiscard]] unix_ms erased_at() const noexcept { return erased_at_; }
+  /// When that erase was made, by the clock of its program. 0: never.
+  [[nodiscard]] unix_ms last_erase() const noexcept;
 
  private:
   void take(const changed_facts& found);

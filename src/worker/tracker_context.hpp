@@ -3,6 +3,7 @@
 
 #include <chrono>
 #include <cstdint>
+#include <functional>
 #include <string>
 #include <vector>
 
@@ -25,6 +26,7 @@ struct tracker_settings {
   std::chrono::milliseconds longer_rest{1};
   std::int32_t max_crashes = 3;
   bool burst = false;
+  std::function<unix_ms()> last_erase;  ///< as `pauses::last_erase`; may be null
   /// The shortest and the longest time between two checkpoints of a message whose jobs end one by one.
   std::chrono::milliseconds result_flush{50};
   std::chrono::milliseconds checkpoint_every{500};

@@ -353,6 +353,7 @@ void worker::start() {
   }
   settings.max_crashes = s.options.max_crashes;
   settings.burst = s.options.burst;
+  settings.last_erase = [&s] { return s.paused->last_erase(); };
   s.decisions = std::make_unique<tracker>(*s.broker, s.events, *s.handlers, std::move(settings),
                                           s.options.lim.seed != 0 ? seeded_random(s.options.lim.seed) : system_random(),
                                           s.log, s.handlers->stopping());

@@ -1,6 +1,7 @@
 """Erases what is stored of finished jobs: their arguments, results, errors, steps and progress.
 
 Dashboards have errors in histories of their own. They learn of an erasure by the fact `erased`, which names no job.
+It has the time in nanoseconds, which workers need: see `src/worker/erased_arguments.hpp`.
 """
 
 from __future__ import annotations
@@ -207,7 +208,8 @@ def _erase_all(client: Client, chosen: Chosen, action: LongAction) -> Erased:
                 outcomes[outcome] += [id_] * (len((chosen.since or {}).get(id_, ())) or 1)
     finally:
         # Also for unknown jobs: a history may have their errors for longer than the broker has their results.
-        if ids:
+        # Also without any: RabbitMQ's queues may have cancelled jobs that match.
+        if ids or not client.abilities().shows_waiting_jobs:
             client.set_facts([(_FACT, str(time.time_ns()).encode())])
     return Erased(len(outcomes["erased"]), outcomes["unfinished"], outcomes["unknown"])
 
