@@ -8,6 +8,7 @@
 #include "settling/job_records.hpp"
 #include "settling/redelivery.hpp"
 #include "worker/batch_collector.hpp"
+#include "worker/erased_arguments.hpp"
 
 namespace leveret::core {
 namespace {
@@ -187,6 +188,7 @@ void checkpoints::add_records(settlement& s, held_delivery& a) {
   const unix_ms now = c_.events.wall();
   record_ends(s, w, a.recorded, c_.settings.worker, now, c_.returner);
   record_moves(s, w.what().msg, !c_.can.is_database, now, c_.returner);
+  drop_erased_arguments(c_, s.records, &w);
 }
 
 std::uint32_t checkpoints::jobs_per_part(const held_delivery& a) const {

@@ -15,6 +15,7 @@
 #include "settling/ended_jobs.hpp"
 #include "settling/job_records.hpp"
 #include "settling/redelivery.hpp"
+#include "worker/erased_arguments.hpp"
 #include "worker/measures.hpp"
 
 namespace leveret::core {
@@ -256,6 +257,7 @@ bool settler::give_back(consumed_queue& queue, const delivery& d, bool republish
 void settler::move_on(consumed_queue& queue, const delivery& d, planned plan) {
   if (c_.keeps_records && !d.msg.reply.empty()) {
     record_moves(plan.what, d.msg, !c_.can.is_database, c_.events.wall(), c_.returner);
+    drop_erased_arguments(c_, plan.what.records, nullptr);
   }
   settle({std::move(plan), &queue, d.msg.id, same_as(queue, d)});
 }
