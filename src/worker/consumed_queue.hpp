@@ -47,6 +47,9 @@ struct consumed_queue {
   std::uint32_t collects = 0;            ///< the least window, which calls of batch tasks need to be full; 0: none
   loop::clock::time_point collected{};   ///< when the last job of a batch task came
   loop::clock::time_point needed_all{};  ///< when one last needed about as many messages as `collects`
+  bool on_demand = false;            ///< its jobs are slow and it has other workers, so no message is taken in advance
+  std::uint32_t starved_checks = 0;  ///< checks in a row at which a thread was free although the window was full
+  loop::clock::time_point prefetch_until{};  ///< it does not become `on_demand` before this time
   subscription_id subscription = 0;
   start_window size{1};
   loop::clock::time_point last_settled{};

@@ -1,6 +1,7 @@
 #include "worker/sharing.hpp"
 
 #include <algorithm>
+#include <chrono>
 #include <utility>
 #include <vector>
 
@@ -9,10 +10,28 @@
 #include "worker/worker_report.hpp"
 
 namespace leveret::core {
+namespace {
+
+/// A thread waits for the broker between two jobs only if a job takes as long as this many round trips.
+constexpr int kRoundTripsInSlowJob = 20;
+/// A thread that is free at so many checks in a row is not just between two jobs.
+constexpr std::uint32_t kStarvedChecks = 3;
+
+/// Whether jobs must wait in the worker, however slow they are: see `sharing::throttle`.
+bool needs_waiting_jobs(const consumed_queue& queue) { return queue.rivals || queue.parks || queue.collects != 0; }
+
+/// A broker that pushes messages does not count a worker that takes no more messages.
+bool has_other_workers(const tracker_context& c, const consumed_queue& queue, const queue_stats& found) {
+  return found.consumers.value_or(1) > (c.can.pushes_messages && queue.throttled ? 0u : 1u);
+}
+
+}  // namespace
 
 // The threads of this message are free, unless others of its messages wait for them. Messages of other priorities
 // always wait, so they do not count.
-void sharing::on_ended(const consumed_queue& queue, const work& w) {
+void sharing::on_ended(consumed_queue& queue, const work& w) {
+  // A message of many jobs is slow even if its jobs are quick.
+  if (w.lines() > 1 && w.succeeded_lines() > c_.handlers.threads()) allow_prefetch(queue, c_.events.now());
   if (throttled_ > 0 && w.unstarted().size() < w.lines() && (held_.size() < c_.handlers.threads() || queue.rivals)) {
     unthrottle_all();
   }
@@ -24,6 +43,51 @@ void sharing::on_settled(consumed_queue& queue, std::uint32_t held, loop::clock:
   // One transaction settles many messages, so each gets its share of the time since the previous one.
   const loop::clock::duration took = (now - std::max(since, queue.last_settled)) / queue.together;
   if (queue.size.settled(held, took) && !queue.throttled) queues_.resize(queue);
+  if (!c_.can.remote) return;
+  // The first is too long if the message has waited for a thread, and the second if threads were idle.
+  const auto job =
+      std::min<std::chrono::duration<double>>(now - since, queue.size.interval() * c_.handlers.handler_threads());
+  if (job < c_.patience || needs_waiting_jobs(queue)) {
+    allow_prefetch(queue, now);
+  } else if (!queue.on_demand && now >= queue.prefetch_until && !c_.stopping) {
+    limit_prefetch(queue, job);
+  }
+}
+
+void sharing::allow_prefetch(consumed_queue& queue, loop::clock::time_point now) const {
+  queue.on_demand = false;
+  queue.prefetch_until = now + c_.settings.long_job;
+}
+
+void sharing::limit_prefetch(consumed_queue& queue, std::chrono::duration<double> job) {
+  const loop::clock::time_point asked = c_.events.now();
+  allow_prefetch(queue, asked);
+  c_.broker.glance(queue.name, [this, &queue, job, asked, until = queue.prefetch_until](
+                                   const std::vector<queue_stats>& found, const maybe_failure& why) {
+    if (c_.stopping || why || found.empty()) return;
+    round_trip_ = std::min(round_trip_, c_.events.now() - asked);
+    const bool still_slow = queue.prefetch_until == until;
+    if (!still_slow || !has_other_workers(c_, queue, found.front())) return;
+    queue.on_demand = job >= kRoundTripsInSlowJob * round_trip_;
+    const std::uint32_t threads = c_.handlers.threads();
+    if (c_.can.pushes_messages) {
+      queue.most = std::min(queue.most, queue.on_demand ? threads : 2 * threads);
+    } else if (queue.on_demand) {
+      static_cast<void>(queue.size.too_many(std::min(queue.size.size(), threads)));
+    }
+    queues_.resize(queue);
+  });
+}
+
+// Its jobs are probably slow too, and all other workers may be idle until it is split.
+void sharing::watch_batch(const consumed_queue& queue, delivery_token token) {
+  if (!queue.on_demand) return;
+  c_.events.after(c_.settings.patience, [this, token] {
+    const auto found = held_.find(token);
+    if (c_.stopping || found == held_.end() || !found->second.starts_jobs()) return;
+    const work& w = *found->second.running;
+    if (w.started() && w.has_unstarted() && w.unended().size() == w.lines()) offer(*found->second.queue, false);
+  });
 }
 
 void sharing::on_unclean_end(consumed_queue& queue) {
@@ -201,6 +265,14 @@ std::uint64_t sharing::running_now() const {
 // messages: it distributes them itself, and each new window would need a new consumer.
 bool sharing::adapt(consumed_queue& queue, bool free) {
   if (queue.suspects || queue.throttled) return false;
+  const std::uint32_t room = std::min(queue.most, queue.size.size());
+  const bool starved = free && queue.held >= room;
+  queue.starved_checks = starved ? queue.starved_checks + 1 : 0;
+  if (queue.starved_checks >= kStarvedChecks || needs_waiting_jobs(queue)) allow_prefetch(queue, c_.events.now());
+  if (queue.on_demand) {
+    if (room >= c_.handlers.threads()) return starved;
+    if (starved) queue.on_demand = false;  // until the next job ends, because the window may grow too far
+  }
   bool changed = false;
   const std::uint32_t pace = queue.size.pace();
   if (c_.can.pushes_messages && ((free && queue.held >= queue.most) || pace / 2 >= queue.most)) {
@@ -221,7 +293,7 @@ bool sharing::adapt(consumed_queue& queue, bool free) {
 // Not while jobs are parked: a job of another key may be behind them. Not while the next call of a batch task fills.
 void sharing::throttle(consumed_queue& queue) {
   if (c_.can.pushes_messages || queue.throttled || queue.held >= queues_.window_of(queue).messages) return;
-  if (queue.rivals || queue.parks || queue.collects != 0 || c_.events.now() < queue.turn_until) return;
+  if (needs_waiting_jobs(queue) || c_.events.now() < queue.turn_until) return;
   queue.throttled = true;
   ++throttled_;
   queues_.resize(queue);
@@ -287,8 +359,7 @@ void sharing::offer(consumed_queue& queue, bool overdue) {
         queue.offering = false;
         if (c_.stopping || why || found.empty()) return;
         const bool none_ready = found.front().ready == 0;
-        // A broker that pushes messages does not count a worker that takes no more messages.
-        const bool others = found.front().consumers.value_or(1) > (c_.can.pushes_messages && queue.throttled ? 0u : 1u);
+        const bool others = has_other_workers(c_, queue, found.front());
         if (!none_ready) queue.next_offer = queue.offered + 3 * c_.patience;
         const bool needs_choice = queue.rivals && !c_.can.pushes_messages && !queue.ordered && !queue.large;
         if (overdue && others && needs_choice && !none_ready) {
@@ -348,8 +419,9 @@ void sharing::share(consumed_queue& queue, bool republish) {
     const held_delivery& a = held_.at(token);
     // Of many parts only the first keeps its place, so later messages would overtake the others. A message that has
     // just come is split all the same, because the workers that are free would otherwise get it one after another.
-    const bool stays_whole = c_.can.replaces_in_place && token != last && a.running->started() &&
-                             c_.events.now() - a.since >= c_.settings.long_job;
+    // So is one that was taken on demand: fewer messages than threads can overtake it.
+    const bool stays_whole = c_.can.replaces_in_place && !(queue.on_demand && tokens.size() <= c_.handlers.threads()) &&
+                             token != last && a.running->started() && c_.events.now() - a.since >= c_.settings.long_job;
     queue.ordered ? a.running->stop_waiting() : give_back_unstarted_(token, republish && !stays_whole);
   }
 }

@@ -8,8 +8,11 @@
 ///
 /// A thread that goes on with the next job of a batch is never free. So whenever threads have gone on, the queues that
 /// take no messages get one for their turn, if no other worker has taken it.
+///
+/// Slow jobs from a remote broker are taken *on demand*, only for free threads (docs/adr/0095).
 #pragma once
 
+#include <chrono>
 #include <cstdint>
 #include <functional>
 #include <unordered_map>
@@ -30,8 +33,10 @@ class sharing {
 
   /// Call it when the pool has got a delivery.
   void watch_threads();
+  /// Call it when the pool has got a delivery of several jobs.
+  void watch_batch(const consumed_queue& queue, delivery_token token);
   /// Call it when a work has ended, and is not held any more.
-  void on_ended(const consumed_queue& queue, const work& w);
+  void on_ended(consumed_queue& queue, const work& w);
   /// A delivery that came at `since` was settled, while `held` of its queue were here.
   void on_settled(consumed_queue& queue, std::uint32_t held, loop::clock::time_point since,
                   loop::clock::time_point now);
@@ -51,8 +56,11 @@ class sharing {
   void tick_threads();
   /// Changes when any thread continues with another job.
   [[nodiscard]] std::uint64_t running_now() const;
-  /// Returns true if its window has changed.
+  /// Returns true if its window has changed, or may change at the next check.
   bool adapt(consumed_queue& queue, bool free);
+  /// Takes fewer messages in advance if the queue has other workers. `job`: how long its jobs take.
+  void limit_prefetch(consumed_queue& queue, std::chrono::duration<double> job);
+  void allow_prefetch(consumed_queue& queue, loop::clock::time_point now) const;
   void throttle(consumed_queue& queue);
   void unthrottle_all();
   /// Lets throttled queues take a message if they have ready ones. `served`: those with jobs that wait here.
@@ -82,6 +90,7 @@ class sharing {
   loop::clock::time_point moved_{};         ///< the last check at which a thread was free or had another job
   loop::clock::time_point next_reports_{};  ///< when `leave_ordered` may read the workers' reports again
   std::size_t throttled_ = 0;               ///< queues
+  loop::clock::duration round_trip_ = loop::clock::duration::max();  ///< the shortest that `limit_prefetch` has seen
   bool giving_turns_ = false;
 };
 

@@ -26,6 +26,10 @@ class start_window {
   [[nodiscard]] std::uint32_t size() const noexcept { return std::min(grown_, std::max(pace_, threads_)); }
   /// How many messages the worker finishes in `ahead` at its current speed. 0 while that is unknown.
   [[nodiscard]] std::uint32_t pace() const noexcept { return seconds_ == 0 ? 0 : pace_; }
+  /// The recent time from the end of one message to the end of the next.
+  [[nodiscard]] std::chrono::duration<double> interval() const noexcept {
+    return std::chrono::duration<double>(seconds_);
+  }
   /// The messages that have finished say nothing about the next ones.
   void forget_pace() noexcept { seconds_ = 0; }
 
