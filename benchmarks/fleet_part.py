@@ -60,8 +60,8 @@ SYSTEMS = (
     System("pgqueuer", "postgresql", "pgqueuer, PostgreSQL", (*PEERS["pgqueuer"][0],), ("single", "connections")),
     System("dbos", "postgresql", "dbos, PostgreSQL", ("dbos==3.4.0",), ("children", "steps", "connections")),
 )
-LEAST_PERCENT, LEAST_STRICT_PERCENT, LEAST_GAIN = 90, 85, 16
-"""Leveret's targets: for 48 workers, for their strict jobs, and for 32 threads against one."""
+LEAST_PERCENT, LEAST_PERCENT_OF, LEAST_GAIN = 90, {"single": 97, "uneven": 92, "strict": 85}, 16
+"""Leveret's targets: for 48 workers, for some kinds of their work, and for 32 threads against one."""
 MOST_TRIPS = {"postgresql": {"id": 1, "result": 4, "child": 7}, "rabbitmq": {"id": 3, "result": 3, "child": 7}}
 
 
@@ -237,7 +237,7 @@ def judge(rows: list[Row]) -> None:
             most = MOST_TRIPS[system.broker][kind]
             met, target = round(row.median) <= most, f"at most {most}; measured {row.median:.1f}"
         elif kind in WORK and kind != "ordered" and row.x == max(ALL.workers):
-            least = LEAST_STRICT_PERCENT if kind == "strict" else LEAST_PERCENT
+            least = LEAST_PERCENT_OF.get(kind, LEAST_PERCENT)
             met, target = row.median >= least, f"at least {least} %; measured {row.median:.1f}"
         elif kind == "steps" and system in one_thread:
             gain = row.median / one_thread[system]
