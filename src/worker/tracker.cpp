@@ -184,7 +184,10 @@ void tracker::run(consumed_queue& queue, delivery&& d) {
   a.since = c_.events.now();
   if (a.since < std::exchange(queue.turn_until, {})) a.unstarted = unstarted_jobs::wait_for_turn;
   queue.peak = std::max(queue.peak, ++queue.held);
-  if (a.running->lines() > 1) checkpoints_.watch();
+  if (a.running->lines() > 1) {
+    checkpoints_.watch();
+    sharing_.watch_batch(queue, token);
+  }
   sharing_.watch_threads();
   if (once) sharing_.hear_of_start_once(queue);
 }
