@@ -17,6 +17,7 @@
 #include "transports/with_store/open_deliveries.hpp"
 #include "transports/with_store/redeliveries.hpp"
 #include "transports/with_store/shared_answer.hpp"
+#include "transports/with_store/unawaited_results.hpp"
 
 namespace leveret::core {
 namespace {
@@ -35,7 +36,9 @@ class deduplicating_transport final : public forwarding_transport, parts::contro
              [this](const message& m) { return deliveries_.is_settling(m); }}),
         begin_(*broker_, deliveries_),
         hand_over_(sql, deliveries_),
-        through_broker_(*broker_, sql, deliveries_, *calls_, lim) {}
+        through_broker_(*broker_, sql, deliveries_, *calls_, lim),
+        unawaited_(deliveries_, *calls_, lim.ack_flush,
+                   [this](std::vector<routed_settlement> all) { through_broker_.settle(std::move(all)); }) {}
 
   parts::control& control() override { return *this; }
   [[nodiscard]] broker_behaviour behaviour() const override {
@@ -56,11 +59,19 @@ class deduplicating_transport final : public forwarding_transport, parts::contro
     own.on_lost = calls_->guarded([this, to](const std::vector<delivery_token>& tokens) { lose(*to, tokens); });
     own.on_ended = to->on_ended;
     const subscription_id id = broker_->subscribe(queue, w, std::move(own));
-    calls_->on_loop([this, id, to] { receivers_[id] = to; });
+    calls_->on_loop([this, id, to, queue, w] {
+      receivers_[id] = to;
+      unawaited_.follow(id, queue, w);
+    });
     return id;
+  }
+  void resize(subscription_id id, window w) override {
+    broker_->resize(id, w);
+    calls_->on_loop(calls_->guarded([this, id, w] { unawaited_.resize(id, w); }));
   }
   // The broker's last deliveries are those that must not return once more, so they are still passed on.
   void unsubscribe(subscription_id id, done then) override {
+    calls_->on_loop(calls_->guarded([this, id] { unawaited_.unfollow(id); }));
     broker_->unsubscribe(id, [this, id, then = std::move(then), calls = calls_](const maybe_failure& why) {
       if (calls->has_ended()) return then(why);
       const auto ended = receivers_.extract(id);
@@ -146,6 +157,7 @@ class deduplicating_transport final : public forwarding_transport, parts::contro
 
   // The subscriber learns nothing of a delivery that it has never seen.
   void lose(const subscriber& to, const std::vector<delivery_token>& tokens) {
+    unawaited_.flush();  // their next worker looks for the results
     std::vector<delivery_token> seen;
     for (const delivery_token token : tokens) {
       if (redeliveries_.on_lost(token)) continue;
@@ -182,7 +194,7 @@ class deduplicating_transport final : public forwarding_transport, parts::contro
         hand_over_.applies(s.what, *from) ? hand_over_.settle(std::move(s), *from) : others.push_back(std::move(s));
       }
     }
-    through_broker_.settle(std::move(others));
+    unawaited_.settle(std::move(others));
   }
 
   sql_context* const sql_;
@@ -193,6 +205,7 @@ class deduplicating_transport final : public forwarding_transport, parts::contro
   begin_protocol begin_;
   hand_over_protocol hand_over_;
   broker_protocol through_broker_;
+  unawaited_results unawaited_;
   std::map<subscription_id, redeliveries::receiver> receivers_;
 };
 

@@ -1,6 +1,7 @@
 /// The broker's deliveries that the consumer has, and their settlements on the way. Used on the loop only.
 #pragma once
 
+#include <cstddef>
 #include <cstdint>
 #include <functional>
 #include <optional>
@@ -62,6 +63,7 @@ class open_deliveries {
   open_deliveries(transport& broker, const open_calls& calls);
 
   void add(delivery_token token, open_delivery d) { all_.emplace(token, std::move(d)); }
+  [[nodiscard]] std::size_t size() const noexcept { return all_.size(); }
   /// Null if the consumer no longer has it.
   [[nodiscard]] open_delivery* find(delivery_token token);
   /// The delivery was released or lost.
