@@ -9,6 +9,7 @@
 #include "base/system.hpp"
 #include "gates/turns.hpp"
 #include "message/queue_names.hpp"
+#include "transports/sqlite/file/joined_writes.hpp"
 #include "transports/sqlite/file/schema.hpp"
 #include "transports/stored_headers.hpp"
 #include "transports/stored_jobs.hpp"
@@ -170,7 +171,11 @@ void store::commit() {
   }
   committing_ = true;
   try {
-    commit_.run();
+    if (synced_) {
+      commit_with_joined_writes(db_, commit_, log_buffer_);
+    } else {
+      commit_.run();
+    }
   } catch (const database_error& e) {
     log_doubtful_ = log_doubtful_ || e.sync_failed();
     throw;

@@ -317,6 +317,7 @@ class store {
   bool log_doubtful_ = false;  // an fsync has failed, and the log was not renewed since
   int checkpointed_at_ = 0;
   std::int64_t page_size_ = 4096;
+  std::string log_buffer_;
   disk_room room_;
   std::uint64_t unmeasured_ = INT64_MAX;  // bytes that were written since `room_` was measured
   std::string path_;
