@@ -363,12 +363,23 @@ void seat::ring_self() {
   if (slot->sleeping.load() != 0) os::futex_wake_bits(slot->word, kAllWaiters);
 }
 
-void seat::ring(std::uint64_t mask) {
+void seat::set_resting(bool rests) { slot_.load()->resting_nonce.store(rests ? nonce_ : 0); }
+
+bool seat::is_watched(std::uint64_t reply) const {
+  return std::any_of(at_->slots, at_->slots + slots_in_use(), [reply](const bell_slot& slot) {
+    // A worker's interest in cancellations has the same bit as some addresses.
+    return (slot.interest.load() & (reply | kQueueInterests)) == reply;
+  });
+}
+
+void seat::ring(std::uint64_t mask, ring_for whom) {
   if (mask == 0) return;
   const std::uint32_t top = slots_in_use();
   for (std::uint32_t i = 0; i < top; ++i) {
     bell_slot& slot = at_->slots[i];
     if (i == index_ || (slot.interest.load(std::memory_order_relaxed) & mask) == 0) continue;
+    const bool rests = slot.resting_nonce.load() == slot.nonce.load();
+    if (whom == (rests ? ring_for::not_resting : ring_for::resting)) continue;
     slot.rung.fetch_or(mask);
     slot.word.fetch_add(1);
     if (slot.sleeping.load() != 0) os::futex_wake_bits(slot.word, kAllWaiters);

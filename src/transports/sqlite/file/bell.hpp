@@ -43,6 +43,10 @@ enum class life {
 [[nodiscard]] std::uint64_t queue_interest(std::int64_t queue) noexcept;
 [[nodiscard]] std::uint64_t reply_interest(const std::string& reply) noexcept;
 inline constexpr std::uint64_t kAllInterests = UINT64_MAX;
+inline constexpr std::uint64_t kQueueInterests = UINT32_MAX;
+
+/// Which transports a ring reaches. writer/send_loops.hpp explains rests.
+enum class ring_for { all, resting, not_resting };
 
 /// Opens the file `database` + `suffix`, or creates it with the owner, group and mode of the database, as SQLite does
 /// for the log. So everyone who can use the database can use that file, even if root opened it first. Returns -1 if the
@@ -85,7 +89,10 @@ class seat {
   /// Any thread.
   void ring_self();
   /// Rings all other transports with an interest in `mask`.
-  void ring(std::uint64_t mask);
+  void ring(std::uint64_t mask, ring_for whom = ring_for::all);
+  void set_resting(bool rests);
+  /// Whether a transport that consumes nothing has this interest in a reply address.
+  [[nodiscard]] bool is_watched(std::uint64_t reply) const;
 
   // Turns.
   /// Waits for this writer's turn, for about `patience` at most.

@@ -4,6 +4,7 @@
 #pragma once
 
 #include <atomic>
+#include <chrono>
 #include <cstdint>
 
 namespace leveret::core::sqlite {
@@ -18,11 +19,13 @@ struct bell_header {
   alignas(64) std::atomic<std::uint32_t> serving;  ///< futex: the ticket whose turn it is
   std::atomic<std::uint32_t> holder;               ///< the last process that got the write lock
   std::atomic<std::uint32_t> top;                  ///< slots from here on were never used
-  // The rest belongs to offers.hpp.
+  // The next four belong to offers.hpp.
   alignas(64) std::atomic<std::uint64_t> collector;  ///< 1 more than a ticket whose writer will collect; 0: none
   std::atomic<std::uint32_t> answers;                ///< futex: changes when offers are answered
   std::atomic<std::uint32_t> awaited;                ///< futex: the number of senders that are about to send again
   std::atomic<std::int64_t> awaited_until;           ///< nanoseconds of the steady clock
+  std::atomic<std::uint32_t> sends_in_loops;         ///< a counter: see writer/send_loops.hpp
+  std::atomic<std::uint32_t> other_calls;            ///< counts other sends and reads of programs that are not workers
 };
 static_assert(sizeof(bell_header) <= 4096);
 
@@ -38,7 +41,8 @@ struct bell_slot {
   std::atomic<std::uint64_t> offer;  ///< see offers.cpp
   /// `nonce` plus the time of the last beat. Releases that expect queues to stay forever do not write it.
   std::atomic<std::uint64_t> dated_nonce;
-  char unused[8];
+  /// Equals `nonce` while the transport rests (writer/send_loops.hpp), so it ends with this use of the slot.
+  std::atomic<std::uint64_t> resting_nonce;
 };
 static_assert(sizeof(bell_slot) == 64);
 static_assert(std::atomic<std::uint64_t>::is_always_lock_free && std::atomic<std::uint32_t>::is_always_lock_free);

@@ -172,6 +172,7 @@ void subscriptions::lease_messages() {
   const bool is_new = owner_.new_key() != 0;
   const owner_key owner = is_new ? owner_.new_key() : owner_.key();
   if (owner == 0) return;
+  has_backlog_ = false;
   ready_queues ready(file_.db);
   for (auto& [id, s] : subs_) {
     if (!s.maybe_ready) continue;
@@ -190,6 +191,7 @@ void subscriptions::lease_messages() {
     const std::vector<lease> leases =
         file_.db.lease_messages(owner, s.key, static_cast<std::size_t>(std::min(s.w.messages - out, kLeaseAtOnce)),
                                 s.w.bytes > out_bytes ? s.w.bytes - out_bytes : 0, out == 0, more);
+    has_backlog_ = has_backlog_ || more;
     // There are no more messages, or the next one does not fit until the consumer settles others.
     if (!more || leases.empty()) exhausted_.push_back(id);
     for (const lease& l : leases) leased_.push_back({l, id});

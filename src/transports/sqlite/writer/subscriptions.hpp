@@ -52,6 +52,8 @@ class subscriptions {
   [[nodiscard]] const subscription& at(subscription_id id) const { return subs_.at(id); }
   [[nodiscard]] std::size_t active() const noexcept { return active_subs_; }
   [[nodiscard]] bool any_is_full() const;
+  /// Whether the last transaction left messages in a queue from which it tried to take some.
+  [[nodiscard]] bool has_backlog() const noexcept { return has_backlog_; }
   /// Whether a consumer waits for `count` acknowledgements to be stored: it leaves, its queue is ordered, or its window
   /// is full and it is about to run out of work.
   [[nodiscard]] bool any_awaits_acks(std::size_t count) const;
@@ -87,6 +89,7 @@ class subscriptions {
   std::size_t active_subs_ = 0;
   std::optional<unix_ms> first_due_;
   bool look_for_due_ = true;
+  bool has_backlog_ = false;
   // About the running transaction.
   std::vector<leased> leased_;
   std::vector<subscription_id> exhausted_;

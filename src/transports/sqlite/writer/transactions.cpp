@@ -33,6 +33,7 @@ bool may_be_lost(const write_op& op) {
 }  // namespace
 
 void transactions::add(write_op&& op) {
+  if (rest_.is_on() && !rest_.may_wait(op)) end_rest();
   auto* settle = std::get_if<settle_op>(&op);
   if (settle != nullptr && !file_.status.is_blocked() && acks_.may_wait(*settle)) {
     acks_.add(std::move(*settle), steady::now());
@@ -41,7 +42,38 @@ void transactions::add(write_op&& op) {
   }
 }
 
+void transactions::take_rings() {
+  const std::uint64_t rung = file_.here.take_rung();
+  subs_.note_rings(rung);
+  watchers_.note_rings(rung);
+  if (rung == 0 || !rest_.is_on()) return;
+  end_rest();
+  rest_.postpone_next(steady::now());
+}
+
+void transactions::note_read() {
+  if (subs_.active() > 0) return;
+  loop_.interrupt();
+  ++file_.here.header().other_calls;
+  file_.here.ring(kQueueInterests, ring_for::resting);
+}
+
+bool transactions::may_rest() const {
+  if (subs_.active() == 0 || inbox_.closed() || subs_.has_backlog() || subs_.any_is_full()) return false;
+  if (owner_.needs_transaction() || held_.needs_transaction()) return false;
+  const std::optional<unix_ms> due = subs_.first_due();
+  return !subs_.any_awaits_acks(0) && (!due || *due > file_.events.wall());
+}
+
+void transactions::end_rest() {
+  if (!rest_.is_on()) return;
+  rest_.end();
+  subs_.note_rings(kQueueInterests);
+}
+
 bool transactions::run() {
+  if (rest_.is_on() && steady::now() < rest_.until() && may_rest()) return false;
+  end_rest();
   bool needed = false;
   try {
     if (acks_are_due()) acks_.move_to_front_of(writes_);
@@ -64,6 +96,7 @@ void transactions::tick(steady::time_point now) {
 }
 
 transactions::steady::time_point transactions::acks_due() const {
+  if (rest_.is_on()) return rest_.until();
   if (acks_.empty()) return steady::time_point::max();
   const bool are_the_last = held_.size() <= acks_.deliveries();
   return acks_.due(commit_took_, are_the_last || subs_.any_is_full());
@@ -94,17 +127,28 @@ bool transactions::has_only_a_send() const {
 void transactions::transact() {
   refuse_expired("its deadline had passed before it was begun");
   turn_watch watch(file_.here.header());
-  if (!has_only_a_send()) return transact_itself(watch);
+  sends_in_loop_ = false;
+  if (!has_only_a_send()) {
+    if (only_publishes() && !writes_.empty()) ++file_.here.header().other_calls;
+    return transact_itself(watch);
+  }
   file_.offered.begin_send();
-  shared_.offer(std::get<publish_op>(writes_.front()), watch, kTurnPatience);
+  const auto& send = std::get<publish_op>(writes_.front());
+  if (send.messages.front().jobs != 1 || watchers_.interest() != 0) loop_.interrupt();
+  sends_in_loop_ = loop_.begin_send(steady::now());
+  ++(sends_in_loop_ ? file_.here.header().sends_in_loops : file_.here.header().other_calls);
+  shared_.offer(send, watch, kTurnPatience);
   if (!shared_.is_stored() || !withdraw_offer()) transact_itself(watch);
   file_.offered.end_send();
+  loop_.end_send(steady::now());
 }
 
 bool transactions::withdraw_offer(bool has_lock) {
   if (!shared_.is_offered()) return false;
   auto& publish = std::get<publish_op>(writes_.front());
   if (!shared_.withdraw(publish, has_lock)) return false;
+  // The process that stored it cannot know whether it may wait.
+  if (!sends_in_loop_) file_.here.ring(kQueueInterests, ring_for::resting);
   publish.outcomes = {{publish_status::accepted, {}, {}}};
   answer(writes_.front());
   writes_.pop_front();
@@ -198,7 +242,9 @@ void transactions::run_steps() {
   in_transaction_ = 0;
   intake_.begin_transaction();
   file_.check_identity();
+  take_rings();
   shared_.store_offers(intake_);
+  offered_rings_ = file_.db.take_rings();
   std::size_t bytes = 0;
   for (write_op& op : writes_) {
     bytes += bytes_of(op);
@@ -214,7 +260,7 @@ void transactions::run_steps() {
   if (std::exchange(expire_, false)) expiry_.step(file_.events.wall(), file_.here.all_expect_removed_queues());
   warn_of_disk();
   subs_.move_due();
-  subs_.note_rings(file_.db.rings());
+  subs_.note_rings(file_.db.rings() | offered_rings_);
   if (!inbox_.closed()) subs_.lease_messages();
 }
 
@@ -242,8 +288,11 @@ void transactions::committed() {
   shared_.answer(offer_fate::stored, commit_took_);
   file_.status.committed();
   if (file_.db.take_dropped_early()) drop_warning_.log(file_.events, limits_);
-  const std::uint64_t rings = file_.db.take_rings();
-  file_.here.ring(rings);
+  const std::uint64_t own_rings = file_.db.take_rings();
+  const std::uint64_t rings = own_rings | offered_rings_;
+  const std::uint64_t urgent = (sends_in_loop_ ? 0 : own_rings) | (rings & ~kQueueInterests);
+  file_.here.ring(urgent);
+  file_.here.ring(rings & ~urgent, ring_for::not_resting);
   subs_.note_rings(rings);
   watchers_.note_rings(rings);
   held_.committed();
@@ -264,6 +313,7 @@ void transactions::committed() {
     }
     writes_.pop_front();
   }
+  rest_.committed(writes_.empty() && may_rest(), steady::now());
   file_.out.flush();
   file_.db.checkpoint_if_needed();
   file_.here.end_turn();

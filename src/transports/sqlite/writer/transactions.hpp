@@ -3,6 +3,7 @@
 #pragma once
 
 #include <chrono>
+#include <cstdint>
 #include <deque>
 #include <functional>
 #include <optional>
@@ -12,6 +13,7 @@
 #include "transports/result_cap.hpp"
 #include "transports/sqlite/store/expiry.hpp"
 #include "transports/sqlite/writer/deliveries.hpp"
+#include "transports/sqlite/writer/send_loops.hpp"
 #include "transports/sqlite/writer/shared_commits.hpp"
 #include "transports/sqlite/writer/waiting_acks.hpp"
 #include "transports/sqlite/writer/watchers.hpp"
@@ -38,6 +40,10 @@ class transactions {
   /// Runs a transaction. Returns false if none was needed.
   bool run();
   void tick(steady::time_point now);
+  /// Takes the doorbell's marks. Any mark ends a rest.
+  void take_rings();
+  /// A program that reads something may be waiting for a job. That ends its loop of sends, and the workers' rests.
+  void note_read();
   void refuse_all(const failure& why);
 
   [[nodiscard]] bool idle() const noexcept { return writes_.empty() && acks_.empty(); }
@@ -46,13 +52,15 @@ class transactions {
   [[nodiscard]] bool only_publishes() const noexcept {
     return subs_.active() == 0 && held_.size() == 0 && acks_.empty();
   }
-  /// When the waiting acknowledgements must be stored. Never if there are none.
+  /// When a rest ends, or the waiting acknowledgements must be stored. Never if there are none.
   [[nodiscard]] steady::time_point acks_due() const;
   /// Whether a message was published since the last call.
   bool take_published() noexcept { return std::exchange(published_, false); }
 
  private:
   [[nodiscard]] bool acks_are_due() const;
+  [[nodiscard]] bool may_rest() const;
+  void end_rest();
   [[nodiscard]] bool is_needed();
   [[nodiscard]] bool has_only_a_send() const;
   void transact();
@@ -85,10 +93,14 @@ class transactions {
   expiry expiry_{file_.db};
   shared_commits shared_{file_};
   waiting_acks acks_{limits_, steady::now()};
+  send_loop loop_;
+  worker_rest rest_{file_.here, limits_};
 
   std::deque<write_op> writes_;
   std::size_t in_transaction_ = 0;           // the number of them in the running transaction
   std::chrono::nanoseconds commit_took_{0};  // the last synced one
+  std::uint64_t offered_rings_ = 0;          // for the offers in the running transaction
+  bool sends_in_loop_ = false;               // the running send
   bool published_ = false;
   drop_warning drop_warning_;
   bool trim_ = false;

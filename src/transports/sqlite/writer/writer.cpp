@@ -82,7 +82,7 @@ void writer::run() {
 
 bool writer::round() {
   faults::hit(faults::point::round);
-  note_rings(file_.here.take_rung());
+  writes_.take_rings();
   take_inbox();
   try {
     tick();
@@ -117,14 +117,10 @@ void writer::take_inbox() {
     } else if (auto* unsubscribe = std::get_if<unsubscribe_op>(&other)) {
       serve(*unsubscribe);
     } else {
+      if (!std::holds_alternative<subscribe_op>(other)) writes_.note_read();
       others_.push_back(std::move(other));
     }
   }
-}
-
-void writer::note_rings(std::uint64_t rung) {
-  subs_.note_rings(rung);
-  watchers_.note_rings(rung);
 }
 
 void writer::tick() {
@@ -139,7 +135,8 @@ void writer::tick() {
     owner_.note_new_seat();
     update_interest();
   }
-  note_rings(kAllInterests);
+  subs_.note_rings(kAllInterests);
+  watchers_.note_rings(kAllInterests);
   subs_.share_out();
   roles_.give_up_unasked();
   if (subs_.active() > 0 || held_.size() > 0 || watchers_.is_of_worker()) {  // its queues may all be paused

@@ -57,7 +57,6 @@ class writer {
   /// Steps 1 to 8 except for the sleep. Returns false if no transaction was needed.
   bool round();
   void take_inbox();
-  void note_rings(std::uint64_t rung);
   void update_interest() { file_.here.set_interest(subs_.interest() | watchers_.interest()); }
   void tick();
   void sleep(std::uint32_t seen, std::unique_lock<std::mutex>& in_round);
