@@ -29,7 +29,8 @@ std::string python_frames(const shared_crash& record) {
     if (line.rfind("  File ", 0) != 0 || function == std::string::npos) continue;
     frames.insert(0, line.insert(function, ",") + '\n');
     const auto has = [&line](const char* part) { return line.find(part) != std::string::npos; };
-    if (!has("/leveret/_") && !has("<frozen runpy>")) of_application = frames.size();
+    if (has("/leveret/_programs/child.py")) break;  // its callers have started the process
+    if (!has("/leveret/_")) of_application = frames.size();
   }
   return frames.substr(frames.size() - of_application);
 }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import traceback
-from itertools import dropwhile
+from itertools import dropwhile, takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -17,8 +17,10 @@ if TYPE_CHECKING:
     import asyncio
     from types import FrameType
 
-_OUTSIDE = (f"{Path(__file__).parent.parent}/", "<frozen runpy>")
+_OUTSIDE = f"{Path(__file__).parent.parent}/"
 """How the files begin whose frames call a handler."""
+_PROGRAM = f"{_OUTSIDE}_programs/child.py"
+"""The callers of this file have started the process."""
 
 
 def stack_of(job: str, with_source: bool) -> str:  # noqa: FBT001 - the extension module calls it
@@ -56,7 +58,8 @@ def _threads() -> dict[int, FrameType]:
 
 def _with_callers(frame: FrameType | None) -> list[FrameType]:
     """Return a frame and those that have called it, the outermost first."""
-    return [each for each, _ in traceback.walk_stack(frame)][::-1] if frame else []
+    frames = [each for each, _ in traceback.walk_stack(frame)] if frame else []
+    return list(takewhile(lambda each: each.f_code.co_filename != _PROGRAM, frames))[::-1]
 
 
 def _of_thread(job: str) -> list[FrameType]:

@@ -1,6 +1,6 @@
 """The process in which `leveret worker` keeps schedules. It runs no handlers, so none can hold it up.
 
-It exits when its standard input closes, which happens however the worker exits.
+The worker asks it to exit by closing its standard input. If it still runs when the worker has ended, it is killed.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import threading
 from typing import TYPE_CHECKING
 
 from leveret._programs.app_settings import load_apps
+from leveret._programs.forks import end_with
 from leveret._tasks.publishing import connection_of
 from leveret.errors import Error
 
@@ -39,7 +40,9 @@ def main() -> int:
     parser.add_argument("--log-level", required=True)
     parser.add_argument("--log-format", required=True)
     parser.add_argument("--app", action="append", default=[])
+    parser.add_argument("--worker", type=int, default=os.getppid())
     arguments = parser.parse_args()
+    end_with(arguments.worker)
     stopping = threading.Event()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the worker handles Ctrl-C
     signal.signal(signal.SIGTERM, lambda _number, _frame: stopping.set())

@@ -202,6 +202,8 @@ def _run(words: list[str], rest: list[str]) -> int:
         if found is None:
             raise  # a bug in Leveret, so show the traceback
         return _complain(name, _without_passwords(str(error), words), found)
+    if callable(code):  # this is a fork, which has now left the command and click's context
+        code()
     return code if isinstance(code, int) else 0
 
 

@@ -126,7 +126,7 @@ class _Supervisor:
     def __init__(
         self, words: list[str], environment: dict[str, str], targets: Sequence[str], watched: Sources, grace: float
     ) -> None:
-        self._command = [sys.executable, "-m", "leveret.cli._reloaded", str(os.getpid()), *words]
+        self._command = _command(*words)
         self._targets = targets
         self._sources = watched
         self._grace = grace
@@ -229,7 +229,7 @@ class _Supervisor:
 
     def _loads(self) -> bool:
         """Tell whether apps and plugins can be loaded, so that a worker that refused did so for its arguments."""
-        words = [sys.executable, "-m", "leveret", "worker", "--describe", "--json", "--", *self._targets]
+        words = _command("--describe", "--json", "--", *self._targets)
         quiet = subprocess.DEVNULL
         return subprocess.run(words, check=False, stdin=quiet, stdout=quiet, stderr=quiet).returncode == 0  # noqa: S603 - this program itself
 
@@ -296,6 +296,11 @@ class _Supervisor:
 
     def _tell(self, event: str, text: str, code: int = 0) -> None:
         _log.log(logging.ERROR if code else logging.INFO, "%s", text, extra={"event": event})
+
+
+def _command(*words: str) -> list[str]:
+    """Return the command line of a `leveret worker` that stops when this process has ended."""
+    return [sys.executable, "-m", "leveret.cli._reloaded", str(os.getpid()), *words]
 
 
 def _signal_name(worker: subprocess.Popen[bytes]) -> str:

@@ -7,7 +7,7 @@ import signal
 import sys
 from typing import TYPE_CHECKING
 
-from leveret import _core
+from leveret._programs.forks import end_with
 
 if TYPE_CHECKING:
     from typing import NoReturn
@@ -16,9 +16,7 @@ if TYPE_CHECKING:
 def main() -> NoReturn:
     """Run it. The arguments: the supervisor's process id, then those of `leveret worker`."""
     # SIGTERM, not SIGKILL: running jobs may still finish, and the others return to the queue.
-    _core.signal_when_orphaned(signal.SIGTERM)
-    if os.getppid() != int(sys.argv[1]):
-        sys.exit(0)  # it ended before it could have been noticed
+    end_with(int(sys.argv[1]), signal.SIGTERM)
     from leveret.cli import main as command_line
 
     # Other users see the arguments of this process, and not its variables.

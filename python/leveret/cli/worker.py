@@ -5,8 +5,9 @@ from __future__ import annotations
 import math
 import os
 import re
-from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any
+from contextlib import ExitStack, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 
@@ -17,8 +18,10 @@ from leveret.cli import _common
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from leveret._programs.forks import Forks
+
 HAND_OVER = "leveret.worker.hand_over"
-"""The key of `Aside.hand_over` in the context's `meta`, if the caller has imported the app that way."""
+"""The key in the context's `meta` of a `hand_over`, if forks wait to become the first processes."""
 _WORDS, _AGAIN = "leveret.worker.words", "leveret.worker.again"
 _UNLIMITED = 10 * 365 * 86_400.0
 """Seconds of a grace without a limit."""
@@ -78,6 +81,27 @@ def _keep_schedules(apps: list[str], url: str | None, log_level: str, log_format
     if one_url:
         os.environ["LEVERET_URL"] = _common.shared_url(url)
     return keep_alone(apps, one_url=one_url, log_level=log_level, log_format=log_format)
+
+
+def _fork(forks: Forks, count: int) -> Callable[[], NoReturn] | None:
+    """Fork the first processes, if that is safe. In each fork, return what it must run after it has left click."""
+    from leveret._programs.forks import is_like_a_new_program
+
+    meta = click.get_current_context().meta
+    if not meta.get(_AGAIN) and is_like_a_new_program():
+        meta[HAND_OVER] = forks.hand_over
+        with suppress(OSError):  # the pool starts the missing processes, or says why it cannot
+            if channel := forks.make(count):
+                return partial(forks.run_as_program, channel)
+    return None
+
+
+def _share_with_handlers(broker: str, keep_finished: float | None) -> None:
+    """Apply these options to the jobs that handlers send."""
+    if broker:
+        os.environ["LEVERET_URL"] = broker
+    if keep_finished is not None:
+        os.environ["LEVERET_KEEP_FINISHED"] = str(keep_finished)
 
 
 def _start_again(variables: list[str]) -> int:
@@ -227,7 +251,7 @@ def command(
     quiet: bool,
     as_json: bool,
     **unchanged: Any,  # the options that `WorkerOptions` takes as they are
-) -> int:
+) -> int | Callable[[], NoReturn]:
     """Run jobs of APPs (module:name) and of PLUGINs, compiled C++ files, until Ctrl-C or SIGTERM.
 
     Then running jobs may finish, and the others return to the queue. Without APP and PLUGIN it runs the `app` of
@@ -244,6 +268,7 @@ def command(
     from leveret import _core
     from leveret._programs import child as _child
     from leveret._programs.app_settings import Report
+    from leveret._programs.forks import Forks
     from leveret._programs.loading import is_app
     from leveret._structs import CommandOptions, WorkerOptions
 
@@ -258,6 +283,9 @@ def command(
         return _reload.supervise(
             click.get_current_context(), reload_dirs, grace=grace, log_level=log_level, log_format=log_format
         )
+    forks = Forks()
+    if pool == "processes" and (rest := _fork(forks, 1 if preload and apps else processes)):
+        return rest
     server = None
     if health:
         from leveret._monitoring.server import serve
@@ -266,15 +294,13 @@ def command(
     own = [] if pool == "processes" else list(targets)
     # Without --url the app's own URL applies, and the worker processes read it from the app.
     broker = _common.shared_url(url) if _common.url_given(url) is not None or not apps else ""
-    if broker:
-        os.environ["LEVERET_URL"] = broker  # for what handlers send
-    if keep_finished is not None:
-        os.environ["LEVERET_KEEP_FINISHED"] = str(keep_finished)  # the same
+    _share_with_handlers(broker, keep_finished)
     kept = None if keep_finished is None else math.ceil(keep_finished)
     worker = WorkerOptions(
         broker, own, threads=threads or 0, burst=burst, log_level=log_level, keep_finished=kept, name=name, **unchanged
     )
     with ExitStack() as stack:
+        stack.callback(forks.close)
         report = stack.enter_context(Report())
         lines = _core.SiteLog(report.log)
         stack.callback(lines.print_unread)

@@ -87,6 +87,7 @@ class KeepingSchedules:
             log_level,
             "--log-format",
             log_format,
+            f"--worker={os.getpid()}",
         ]
         self._words += ["--one-url"] * one_url + [f"--app={app}" for app in apps]
         self._told = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -154,7 +155,7 @@ class KeepingSchedules:
             self._stopping.wait(wait)
 
     def _run_once(self) -> int | None:
-        """Return the exit code of the process, or None. It reads its input, which closes however this one exits."""
+        """Return the exit code of the process, or None. The end of this thread would kill the process."""
         near, far = socket.socketpair(type=socket.SOCK_SEQPACKET)
         process = None
         with near:
