@@ -167,6 +167,7 @@ class Round:
             "BENCH_RESULTS": servers.redis.url if servers.redis else "broker" if servers.results else "",
             "BENCH_SENDERS": str(senders),
             "PYTHONPATH": str(FOLDER),
+            "PYTHONDONTWRITEBYTECODE": "",  # pip has compiled the others, but not a checkout of Leveret
         }
 
     def _worker(self) -> list[str]:

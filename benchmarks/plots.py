@@ -153,12 +153,14 @@ def memory(row: dict[str, Any], folder: Path) -> None:
 def snapshot(rows: list[dict[str, Any]], folder: Path) -> None:
     """Draw the buffers for each job by the number of jobs since the snapshot was taken."""
     figure, panel = plt.subplots(figsize=(8, 3.2), layout="constrained")
+    others = itertools.cycle(["#d9822b", "#8e5ea2", "#5f6b76"])
     for row, style in zip(rows, itertools.cycle(["o-", "s--", "D-.", "^:"])):
-        color = OURS if row["name"].startswith("leveret") else OTHERS
+        color = OURS if row["name"].startswith("leveret") else next(others)
         label = row["name"].replace(", PostgreSQL", "") + (", cut" if row.get("cut") else "")
         panel.plot(*zip(*row["points"], strict=True), style, color=color, label=label, markersize=4)
     panel.set(yscale="log", xlim=(0, None), xlabel="jobs since the snapshot", ylabel="buffers a job (logarithmic)")
     panel.set_ylim(bottom=10)
+    panel.yaxis.get_major_locator().set_params(subs=(1, 3))
     for axis in (panel.xaxis, panel.yaxis):
         axis.set_major_formatter(lambda place, _: f"{place:,.0f}")
     panel.minorticks_off()

@@ -24,11 +24,13 @@ MARK = "<!-- an old snapshot by benchmarks/suite.py -->"
 TITLE = "the last jobs behind an old snapshot, PostgreSQL"
 JOBS = 50_000
 STRETCHES = 20
-SECONDS = 180
+SECONDS = 90
 """After this time, no further stretch begins."""
 MOST_GROWTH = 1.5
 """Leveret's target for the last stretch against the first. A larger index has more levels."""
-ENTRIES = [each for each in usual_part.ENTRIES if each.broker == POSTGRESQL and each.peer in {OURS, PGQUEUER, AWA}]
+ENTRIES = [
+    each for each in usual_part.TWO_PROCESSES if each.broker == POSTGRESQL and each.peer in {OURS, PGQUEUER, AWA}
+]
 
 
 class Round(usual_part.Round):

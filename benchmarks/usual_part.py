@@ -13,7 +13,7 @@ import re
 import statistics
 import tempfile
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import quote
@@ -77,15 +77,18 @@ class Entry:
     """Tells the peer's module which settings to use."""
     label: str = ""
     """Replaces the peer's name."""
+    alone: bool = False
+    """Whether its worker is started only once."""
 
     @property
     def name(self) -> str:
         """The name of its rows."""
-        return f"{self.label or self.peer.name}, {self.broker}" + ("" if self.results else ", no results")
+        words = [self.label or self.peer.name, self.broker]
+        return ", ".join(words + ["one process"] * self.alone + ["no results"] * (not self.results))
 
 
 NOT_DURABLE = "Redis as it comes, which is less durable: a crash takes accepted jobs"
-ENTRIES = (
+TWO_PROCESSES = (
     Entry(OURS, SQLITE, 3_200),
     Entry(OURS, SQLITE, 3_200, "ignore_result=True", results=False),
     Entry(HUEY, SQLITE, 1_600, "fsync=True; it deletes a job before it runs it, so a worker's crash loses the job"),
@@ -93,20 +96,13 @@ ENTRIES = (
     Entry(DRAMATIQ, SYNCED_REDIS, 1_280, "appendfsync always"),
     Entry(CELERY, REDIS, 640, NOT_DURABLE),
     Entry(CELERY, SYNCED_REDIS, 480, "appendfsync always"),
-    Entry(ARDIQ, SYNCED_REDIS, 1_600, "appendfsync always; two workers with concurrency=100"),
+    Entry(ARDIQ, SYNCED_REDIS, 1_600, "appendfsync always; concurrency=100"),
     Entry(OURS, POSTGRESQL, 1_600),
     Entry(BARE, POSTGRESQL, 3_200, "not a task queue, but the limit; the version is psycopg's", label="bare SQL"),
-    Entry(AWA, POSTGRESQL, 640, "its default engine; two workers for 100 jobs each", results=False),
+    Entry(AWA, POSTGRESQL, 320, "its default engine", results=False),
     Entry(AWA, POSTGRESQL, 640, "its earlier engine", results=False, variant="canonical", label="awa canonical"),
-    Entry(OBAN, POSTGRESQL, 480, "two workers with a limit of 100"),
-    Entry(
-        PGQUEUER,
-        POSTGRESQL,
-        640,
-        "two workers with batch_size=200, a connection for each sender",
-        results=False,
-        variant="tuned",
-    ),
+    Entry(OBAN, POSTGRESQL, 480, "a limit of 100"),
+    Entry(PGQUEUER, POSTGRESQL, 640, "batch_size=200, a connection for each sender", results=False, variant="tuned"),
     Entry(PROCRASTINATE, POSTGRESQL, 192, "two workers", results=False),
     Entry(OURS, RABBITMQ, 1_600, "quorum queue, confirms"),
     Entry(OURS, WITH_STORE, 1_280, "quorum queue, confirms"),
@@ -114,18 +110,22 @@ ENTRIES = (
     Entry(TASKIQ, RABBITMQ, 560, TASKIQ.note),
     Entry(CELERY, RABBITMQ, 560, CELERY.note),
 )
+ALSO_ALONE = ("ardiq", "awa canonical", "pgqueuer")
+"""With one process these take more jobs at a time, which can be faster on few cores."""
+ENTRIES = tuple(
+    replace(entry, alone=alone)
+    for entry in TWO_PROCESSES
+    for alone in (False, True)
+    if not alone or entry.name.startswith(ALSO_ALONE)
+)
 REFERENCE = f"dramatiq, {REDIS}"
 AS_DURABLE = {SQLITE: (SQLITE, SYNCED_REDIS), POSTGRESQL: (POSTGRESQL,), RABBITMQ: (RABBITMQ,), WITH_STORE: (RABBITMQ,)}
 """For each of Leveret's brokers: the brokers of the task queues that it is compared with."""
-BEST = (
-    "huey, SQLite",
-    "ardiq, Redis synced",
-    "awa canonical, PostgreSQL, no results",
-    "pgqueuer, PostgreSQL, no results",
-    "dramatiq, RabbitMQ",
-)
+BEST = tuple(entry.name for entry in ENTRIES if entry.name.startswith((*ALSO_ALONE, "huey", "dramatiq, RabbitMQ")))
 """The fastest of those task queues."""
-TIMES_AS_FAST = {SQLITE: 3, POSTGRESQL: 3, RABBITMQ: 3}
+TIMES_AS_FAST = {SQLITE: 3, POSTGRESQL: 3, RABBITMQ: 3, WITH_STORE: 3}
+TIMES_AS_FAST_WITH_ONE = 1.5
+"""The target on SQLite with one sender."""
 MOST_PROCESSOR_TIME = {SQLITE: 0.6, POSTGRESQL: 0.6, RABBITMQ: 0.55}
 MOST_TIMES_BARE = 2.5
 MOST_FRAMES = 8
@@ -145,6 +145,7 @@ class Round(peers_part.Round):
     def __init__(self, entry: Entry, python: str, servers: Mapping[str, Server], folder: Path) -> None:
         super().__init__(entry.peer, python, peers_part.Servers(results=entry.results), folder)
         self._jobs = entry.jobs
+        self._copies = int(PROCESSES) if entry.peer in STARTED_TWICE and not entry.alone else 1
         self._server = server = servers.get(RABBITMQ if entry.broker == WITH_STORE else entry.broker)
         self._store = servers.get({RABBITMQ: SYNCED_REDIS, WITH_STORE: POSTGRESQL}.get(entry.broker, entry.broker))
         self._sent = self._sum = 0
@@ -186,8 +187,7 @@ class Round(peers_part.Round):
     def _start_workers(self, stack: contextlib.ExitStack) -> list[int]:
         """Return their process ids when they have run the jobs that wait."""
         command = self._worker(), self._log, self.environ, self._folder
-        copies = int(PROCESSES) if self._peer in STARTED_TWICE else 1
-        workers = [stack.enter_context(running(*command, grace=0.5)).pid for _ in range(copies)]
+        workers = [stack.enter_context(running(*command, grace=0.5)).pid for _ in range(self._copies)]
         self._executed(self._sent)
         return workers
 
@@ -269,13 +269,25 @@ def measured(rows: list[Row], comparison: str) -> dict[str, Row]:
     return {row.name: row for row in rows if (row.part, row.comparison) == ("usual", comparison) and row.rates}
 
 
-def rivals(rows: list[Row], broker: str) -> Iterator[tuple[Row, list[Row]]]:
-    """Yield Leveret's usual rate on a broker with those of the others that are as durable, unless one has failed."""
-    found = measured(rows, RATES[USUAL])
+def rivals(rows: list[Row], broker: str, senders: int = USUAL) -> Iterator[tuple[Row, list[Row]]]:
+    """Yield Leveret's rate on a broker with those of the others that are as durable, unless one has failed."""
+    found = measured(rows, RATES[senders])
     others = [entry.name for entry in ENTRIES if entry.peer not in {OURS, BARE} and entry.broker in AS_DURABLE[broker]]
     others = [name for name in others if any((row.part, row.name) == ("usual", name) for row in rows)]
     if others and found.keys() >= {f"leveret, {broker}", *others}:
         yield found[f"leveret, {broker}"], [found[name] for name in others]
+
+
+def fastest(rows: list[Row]) -> Row:
+    """Return the row with the highest median."""
+    return max(rows, key=lambda row: row.median)
+
+
+def beside_bare_sql(rows: list[Row]) -> Iterator[tuple[Row, float]]:
+    """Yield Leveret's row on PostgreSQL, with its processor time divided by that of bare SQL, if both are measured."""
+    found = measured(rows, RATES[USUAL])
+    if (ours := found.get(f"leveret, {POSTGRESQL}")) and (bare := found.get(f"bare SQL, {POSTGRESQL}")):
+        yield ours, (ours.cpu_s_per_million or 0) / (bare.cpu_s_per_million or 1)
 
 
 def judge(rows: list[Row]) -> None:
@@ -286,17 +298,18 @@ def judge(rows: list[Row]) -> None:
         bound = f"{'at most' if at_most else 'at least'} {target} times {what}"
         ours.targets.append(f"Target {verdict}: {ours.name} has {bound}; measured {ratio:.2f}.")
 
-    for broker, least in TIMES_AS_FAST.items():
+    wanted = [(USUAL, *each) for each in TIMES_AS_FAST.items()] + [(1, SQLITE, TIMES_AS_FAST_WITH_ONE)]
+    for senders, broker, least in wanted:
+        for ours, others in rivals(rows, broker, senders):
+            best = fastest(others)
+            note(ours, ours.median / best.median, least, f"the rate of {best.name}", at_most=False)
+    for broker, most in MOST_PROCESSOR_TIME.items():
         for ours, others in rivals(rows, broker):
-            fastest = max(others, key=lambda row: row.median)
-            note(ours, ours.median / fastest.median, least, f"the rate of {fastest.name}", at_most=False)
             thriftiest = min(others, key=lambda row: row.cpu_s_per_million or 0)
             share = (ours.cpu_s_per_million or 0) / (thriftiest.cpu_s_per_million or 1)
-            note(ours, share, MOST_PROCESSOR_TIME[broker], f"the processor time of {thriftiest.name}", at_most=True)
-    found = measured(rows, RATES[USUAL])
-    if (mine := found.get(f"leveret, {POSTGRESQL}")) and (bare := found.get(f"bare SQL, {POSTGRESQL}")):
-        share = (mine.cpu_s_per_million or 0) / (bare.cpu_s_per_million or 1)
-        note(mine, share, MOST_TIMES_BARE, "the processor time of bare SQL", at_most=True)
+            note(ours, share, most, f"the processor time of {thriftiest.name}", at_most=True)
+    for ours, share in beside_bare_sql(rows):
+        note(ours, share, MOST_TIMES_BARE, "the processor time of bare SQL", at_most=True)
     if counted := measured(rows, FRAMES).get(f"leveret, {RABBITMQ}"):
         note(counted, counted.median / 100, MOST_FRAMES, "as many frames as jobs", at_most=True)
     for (comparison, target), what in zip(AGAINST_REFERENCE.items(), ("rate", "start time", "memory"), strict=True):
@@ -308,14 +321,18 @@ def judge(rows: list[Row]) -> None:
 def headline(rows: list[Row]) -> str:
     """Return the table for the README: Leveret next to the best of the task queues that the run has measured."""
     peers = {entry.name: entry.peer.name for entry in ENTRIES if entry.peer not in {OURS, BARE}}
-    lines = ["| Leveret on | jobs a second | measured against | the best of these | jobs a second | ratio |"]
-    lines.append("| --- | ---: | --- | --- | ---: | ---: |")
+    heading = "| Leveret on | jobs a second | measured against | the best of these | jobs a second | ratio |"
+    lines = [f"{heading} ratio with one sender |", "| --- | ---: | --- | --- | ---: | ---: | --- |"]
     for broker in AS_DURABLE:
-        for ours, others in rivals(rows, broker):
-            best = max(others, key=lambda row: row.median)
-            names = ", ".join(sorted({peers[row.name] for row in others}))
-            other = f"{names} | {best.name} | {best.rounded}"
-            lines.append(f"| {broker} | {ours.rounded} | {other} | {ours.median / best.median:.1f} |")
+        for (ours, others), (single, singles) in zip(rivals(rows, broker), rivals(rows, broker, 1), strict=True):
+            best, best_single = fastest(others), fastest(singles)
+            cells = [broker, ours.rounded, ", ".join(sorted({peers[row.name] for row in others}))]
+            cells += [best.name, best.rounded, f"{ours.median / best.median:.1f}"]
+            cells.append(f"{single.median / best_single.median:.1f} to {peers[best_single.name]}")
+            lines.append(f"| {' | '.join(cells)} |")
+    for _, share in beside_bare_sql(rows):
+        bare = "bare SQL that only stores it, claims it and stores its result"
+        lines += ["", f"On PostgreSQL, a job takes {share:.1f} times the processor time of {bare}."]
     present = {peers[name] for name in measured(rows, RATES[USUAL]) if name in peers}
     if absent := sorted(set(peers.values()) - present):
         lines += ["", f"Not measured in this run, and possibly faster than those above: {', '.join(absent)}."]

@@ -24,7 +24,7 @@ class Work:
 def open() -> None:  # noqa: A001 - what site_senders.py calls
     """Connect. The first sender creates the tables."""
     global client  # noqa: PLW0603 - made here, because its threads do not survive a fork
-    client = awa.Client(URL)
+    client = awa.Client(URL, max_connections=1)
     if effects.read()[0] == 0:
         client.migrate()
         if ENGINE != "canonical":
@@ -52,4 +52,5 @@ async def serve() -> None:
 
 
 if __name__ == "__main__":
+    os.environ.update(AWA_COMPLETION_FLUSH_MS="20", AWA_COMPLETION_SHARDS="1")
     uvloop.run(serve())

@@ -19,7 +19,7 @@ UPDATE job SET taken = true
 WHERE id = ANY (ARRAY(SELECT id FROM job WHERE NOT taken ORDER BY id LIMIT %(most)s FOR UPDATE SKIP LOCKED))
 RETURNING id, args"""
 BATCH = 200
-PAUSE = 0.005
+PAUSE = 0.02
 """Seconds after a batch that was not full."""
 cursor: psycopg.Cursor
 

@@ -50,7 +50,8 @@ def results(sent: list[oban.Job], seconds: float) -> list[int]:
 
 async def serve() -> None:
     """Run jobs until this process is ended."""
-    async with oban.Oban(pool=await oban.Oban.create_pool(URL), queues={QUEUE: 100}):
+    queues = {QUEUE: {"limit": 100, "debounce_interval": 0.02}}
+    async with oban.Oban(pool=await oban.Oban.create_pool(URL), queues=queues):
         await asyncio.Event().wait()
 
 

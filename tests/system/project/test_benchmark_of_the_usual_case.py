@@ -59,6 +59,7 @@ def test_targets_are_judged_against_the_best_that_is_as_durable_and_the_manual_g
     rows.append(measure.Row("usual", part.FRAMES, "leveret, RabbitMQ", "1", "x", 1, rates=[730]))
     part.judge(rows)
     assert [target.removeprefix("Target ") for row in rows for target in row.targets] == [
+        "missed: leveret, SQLite has at least 1.5 times the rate of huey, SQLite; measured 1.00.",
         "missed: leveret, SQLite has at least 3 times the rate of celery, Redis synced; measured 2.00.",
         "met: leveret, SQLite has at most 0.6 times the processor time of celery, Redis synced; measured 0.50.",
         "missed: leveret, SQLite has at least 1.5 times the rate of dramatiq, Redis; measured 1.20.",
@@ -67,6 +68,7 @@ def test_targets_are_judged_against_the_best_that_is_as_durable_and_the_manual_g
         "met: leveret, PostgreSQL has at most 2.5 times the processor time of bare SQL; measured 1.00.",
         "missed: leveret, RabbitMQ has at least 3 times the rate of taskiq, RabbitMQ; measured 0.80.",
         "missed: leveret, RabbitMQ has at most 0.55 times the processor time of taskiq, RabbitMQ; measured 1.25.",
+        f"missed: leveret, {part.WITH_STORE} has at least 3 times the rate of taskiq, RabbitMQ; measured 0.80.",
         "met: leveret, RabbitMQ has at most 8 times as many frames as jobs; measured 7.30.",
     ]
     page, summary = tmp_path / "benchmarks.md", tmp_path / "performance.md"
@@ -76,18 +78,27 @@ def test_targets_are_judged_against_the_best_that_is_as_durable_and_the_manual_g
     read_again = [measure.Row.from_json(row.as_json()) for row in rows]
     suite.write_page(page, {"machine": where, "date": "d", "rounds": 3}, read_again, summary)
     lines = summary.read_text().splitlines()
-    assert "| SQLite | 3,000 | ardiq, celery, dramatiq, huey | celery, Redis synced | 1,500 | 2.0 |" in lines
+    assert (
+        "| SQLite | 3,000 | ardiq, celery, dramatiq, huey | celery, Redis synced | 1,500 | 2.0 | 1.0 to huey |" in lines
+    )
     assert "| leveret, SQLite | 1,000 | 3,000 | 1,000 | 333 | 1.0 | 1.0 | 1.0 | 1 | 1,000 |" in lines
-    assert not [line for line in lines if line.startswith(("| PostgreSQL", "| pgqueuer"))]
+    assert not [line for line in lines if line.startswith(("| PostgreSQL", "| pgqueuer, PostgreSQL, no results"))]
 
 
 def test_bare_sql_is_never_the_fastest_task_queue():
     rows = rows_with({"bare SQL, PostgreSQL": 4_000, "oban, PostgreSQL": 2_000, "ardiq, Redis synced": 1_250})
     assert part.headline(rows).splitlines()[2:4] == [
-        "| SQLite | 1,000 | ardiq, celery, dramatiq, huey | ardiq, Redis synced | 1,200 | 0.8 |",
-        "| PostgreSQL | 1,000 | awa, oban, pgqueuer, procrastinate | oban, PostgreSQL | 2,000 | 0.5 |",
+        "| SQLite | 1,000 | ardiq, celery, dramatiq, huey | ardiq, Redis synced | 1,200 | 0.8 | 1.0 to huey |",
+        "| PostgreSQL | 1,000 | awa, oban, pgqueuer, procrastinate | oban, PostgreSQL | 2,000 | 0.5 | 1.0 to awa |",
     ]
+    assert "a job takes 4.0 times the processor time of bare SQL" in part.headline(rows)
     assert set(part.BEST) < {entry.name for entry in part.ENTRIES if entry.peer is not part.BARE}
+
+
+def test_one_sender_is_compared_with_the_best_for_one_sender():
+    rows = rows_with({"ardiq, Redis synced, one process": 2_000})
+    part.measured(rows, part.RATES[1])["celery, Redis synced"].rates = [5_000]
+    assert "| ardiq, Redis synced, one process | 2,000 | 0.5 | 0.2 to celery |" in part.headline(rows)
 
 
 def test_the_headline_names_the_task_queues_that_a_run_lacks():
