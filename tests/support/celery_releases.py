@@ -65,6 +65,12 @@ class Site:
         with (self.folder / release / "shop.py").open("a") as file:
             file.write(f"{text}\n")
 
+    def knows_steps(self):
+        """Let jobs go back to Redis without a worker: Celery has used it, and the new release has its steps."""
+        if self.old.startswith("redis"):
+            self.python("old", "app.amqp.queues['celery'](app.connection().channel()).declare()")
+            self.add("new", "app.conf.broker_transport_options = {'priority_steps': [0, 3, 6, 9]}")
+
     def start(self, command, **more):
         words = ["bash", "-c", command.replace("&& ", "&& exec ")]
         return subprocess.Popen(words, cwd=self.folder, env=os.environ | self.environment, text=True, **more)

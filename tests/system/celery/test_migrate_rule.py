@@ -28,9 +28,41 @@ def ran(site):
 def test_a_mistyped_queue_is_named(site_on, old):
     site = site_on(old, "sqlite")
     site.python("old", "add.apply_async([1], queue='mail')")
-    report = site.migrate(f"-Q mail,mial {EXITED}")
+    report = site.migrate(f"-Q mail,mial {EXITED}", expect=1)
     assert report["moved"] == 1
     assert any("no queue named mial;" in note for note in report["notes"])
+    report = site.back("-Q mail,mial", expect=1)
+    assert report["moved"] == 1
+    assert any("no queue named mial;" in note for note in report["notes"])
+
+
+def test_a_mistyped_url_moves_nothing_and_fails(site_on):
+    site = site_on("redis", "sqlite")
+    site.add("new", "app.conf.broker_url = os.environ.get('CELERY_BROKER_URL', os.environ['NEW'])")
+    site.python("old", "add.apply_async([1], task_id='job')")
+    other = site.old.removesuffix("3") + "4"
+    report = site.migrate(f'{other} "$NEW"', expect=1)
+    assert (report["source"], "never used" in str(report["notes"])) == (other, True)
+    assert "check DESTINATION" in site.migrate('"$OLD" sqlite:///jbos.db', expect=2)
+    assert "no such file; check the URL" in site.migrate('--back sqlite:///jbos.db "$OLD"', expect=2)
+    assert counts(site.migrate()) == (1, 0, 0)
+    report = site.migrate(f'--back "$NEW" {other} {options(priority_steps=[0])}', expect=1)
+    assert "never used" in reasons(report)["job"]
+
+
+@NIGHT
+@pytest.mark.parametrize("proof", ["worker", "variable"])
+def test_jobs_move_to_another_broker_than_that_of_the_settings(site_on, url_on, proof):
+    site, other = site_on("redis", "sqlite"), url_on("postgresql")
+    site.python("old", "add.delay(1)")
+    assert "not the app's broker" in str(site.migrate(f'--back "{other}" "$OLD"', expect=1)["notes"])
+    there = f'cd new && env CELERY_BROKER_URL="{other}" leveret celery -A shop'
+    if proof == "variable":
+        assert "moved 1 job" in site.run(f'{there} migrate "$OLD" "{other}"')
+        return
+    with site.running(f"{there} worker -c 1"):
+        until(lambda: "moved" in site.migrate(f'"$OLD" "{other}"', expect=(0, 2)), "the worker's report")
+        until(site.runs, "the job")
 
 
 EXPORT = """
@@ -127,7 +159,7 @@ def test_jobs_under_forgotten_options_give_exit_code_1(site_on, real, given, pro
     site.add("old", f"app.conf.update(broker_transport_options={real}, task_protocol={protocol})")
     send = "for _ in range(2): add.apply_async([1], eta=LATER, priority=3, queue='email')"
     site.python("old", f"{send}\nchannel = app.connection().default_channel; channel.basic_get('email'); os._exit(0)")
-    assert counts(site.migrate(f"{BOTH} {options(**given)} -Q mail")) == (0, 0, 0)
+    assert counts(site.migrate(f"{BOTH} {options(**given)} -Q mail", expect=1)) == (0, 0, 0)
     for words in ("--dry-run", "-Q email"):
         report = site.migrate(f"{BOTH} {options(**given)} {words}", expect=1)
         assert counts(report) == (2 - hidden, 0, hidden)
@@ -219,6 +251,7 @@ def test_a_job_stays_if_celery_would_not_decode_it(site_on):
     site.add("old", "app.conf.update(task_serializer='own', accept_content=['own'])")
     with site.celery_worker():
         assert "does not answer" in reasons(site.back(expect=1))["plain"]
+    site.knows_steps()
     site.add("new", "app.conf.accept_content = ['own']")
     assert "accept_content" in reasons(site.back(expect=1))["plain"]
     for release in ("old", "new"):
@@ -321,9 +354,10 @@ def test_the_way_back_refuses_while_a_leveret_worker_finishes_its_job(site_on):
 def test_the_way_back_avoids_a_plain_list_that_celery_has_not_used(site_on):
     site = site_on("redis", "sqlite")
     site.add("old", "app.conf.broker_transport_options = {'priority_steps': [1, 5, 8]}")
-    site.python("old", "add.apply_async([1], task_id='old')")
+    site.python("old", "add.delay(1); app.control.purge()")
     site.python("new", "add.apply_async([1], task_id='new')")
     assert "priority_steps" in reasons(site.back(expect=1))["new"]
+    site.python("old", "add.apply_async([1], task_id='old')")
     assert counts(site.migrate()) == (1, 0, 0)
     assert counts(site.back(expect=1)) == (0, 0, 2)
     assert counts(site.back(options(priority_steps=[1, 5, 8]))) == (2, 0, 0)
@@ -346,27 +380,81 @@ def test_a_worker_shows_whether_it_reads_the_plain_list(site_on, steps, stayed):
         until(lambda: ran(site) == ["job"], "the job")
 
 
-@pytest.mark.parametrize("run", ["usual", *(pytest.param(each, marks=NIGHT) for each in ("dry", "failing"))])
-def test_jobs_that_stay_outlast_the_delivery_limit_of_a_quorum_queue(site_on, run):
-    site = site_on("rabbitmq", "sqlite")
-    queue = "kombu.Queue('celery', queue_arguments={'x-queue-type': 'quorum', 'x-delivery-limit': 2})"
+def with_quorum_queue(site, arguments):
+    queue = f"kombu.Queue('celery', queue_arguments={arguments | {'x-queue-type': 'quorum'}})"
     site.add("old", f"import kombu; app.conf.update(task_queues=[{queue}], accept_content=['json', 'pickle'])")
     site.add("old", "app.conf.broker_transport_options = {'confirm_publish': True}")
+    return site
+
+
+@pytest.mark.parametrize("run", ["usual", *(pytest.param(each, marks=NIGHT) for each in ("dry", "failing"))])
+def test_jobs_that_stay_outlast_the_delivery_limit_of_a_full_quorum_queue(site_on, run):
+    limits = {"x-delivery-limit": 0, "x-max-length": 299, "x-overflow": "reject-publish"}  # it takes one more
+    site = with_quorum_queue(site_on("rabbitmq", "sqlite"), limits)
     if run == "failing":
         site.add("new", WHILE_MOVING.replace("ACTION", "raise leveret.BrokerUnavailable('it is down')"))
     jobs, serializer = 300, "pickle" if run == "usual" else "json"
     how = f"task_id=f'{{n:03}}', serializer={serializer!r}, compression='gzip' if n % 2 else None"
     site.python("old", f"for n in range({jobs}): add.apply_async([n], {how})")
-    for _ in range(4):
-        report = site.migrate(f"{BOTH} --dry-run") if run == "dry" else site.migrate(expect=1)
-        assert "it is down" in report if run == "failing" else sum(counts(report)) == jobs
+    for _ in range(2):
+        report = site.migrate(f"{BOTH} --dry-run" if run == "dry" else BOTH, expect=1)
+        expected = {"usual": "'stayed': 300", "dry": "300 messages in celery not checked", "failing": "it is down"}
+        assert expected[run] in str(report)
+    with site.running("cd old && celery -A shop worker -P solo --without-mingle"):
+        until(lambda: len(ran(site)) >= jobs, "all jobs")
+    assert ran(site) == [f"{n:03}" for n in range(jobs)]
+
+
+KILL_AT_AN_ACK = """
+import amqp
+if os.environ.get("KILL"):
+    amqp.Channel.basic_ack = lambda *_: os.kill(os.getpid(), 9)
+"""
+
+
+@NIGHT
+def test_the_next_run_removes_the_copy_that_a_killed_one_has_left(site_on):
+    site = with_quorum_queue(site_on("rabbitmq", "sqlite"), {})
+    site.add("new", KILL_AT_AN_ACK)
+    site.python("old", "for n in range(9): add.apply_async([n], task_id=str(n // 2), serializer='pickle')")
+    site.migrate(expect=1)
+    site.run(f"cd new && env KILL=1 leveret celery -A shop migrate {BOTH}", expect=-9)
+    size = "print(app.connection().channel().queue_declare('celery', passive=True).message_count)"
+    until(lambda: int(site.python("old", size)) >= 10, "RabbitMQ has noticed the kill")
+    report = site.migrate(expect=1)
+    assert counts(report) == (0, 0, 9)
+    assert "had the job 0 twice" in str(report["notes"])
     with site.celery_worker():
-        assert ran(site) == [f"{n:03}" for n in range(jobs)]
+        assert ran(site) == [str(n // 2) for n in range(9)]
+
+
+@NIGHT
+def test_a_second_run_does_not_call_a_queue_empty_whose_messages_the_first_one_holds(site_on):
+    site = site_on("rabbitmq", "sqlite")
+    second = "os.system('leveret celery -A shop migrate $OLD $NEW > ../second 2>&1')"
+    site.add("new", WHILE_MOVING.replace("ACTION", second))
+    site.python("old", "add.delay(1)")
+    assert counts(site.migrate()) == (1, 0, 0)
+    assert "another run" in (site.folder / "second").read_text()
+
+
+@NIGHT
+@pytest.mark.parametrize("new", ["rabbitmq", "rabbitmq+sqlite"])
+def test_jobs_that_do_not_go_back_are_not_taken_for_crashed(site_on, new):
+    site = site_on("redis", new)
+    site.add("new", "app.conf.accept_content = ['own']")
+    site.python("new", "for n in (0, 0.1, 9): add.apply_async([1], task_id=str(n), countdown=n)")
+    site.back("--dry-run", expect=1)
+    assert site.back(expect=1)["moved"] == 0
+    with site.running("cd new && leveret celery -A shop worker -c 1"):
+        until(lambda: "9" in ran(site), "the last job")
+    assert ran(site) == ["0", "0.1", "9"]
 
 
 @NIGHT
 def test_the_way_back_uses_any_server_of_leverets_cluster(site_on):
     site = site_on("redis", "rabbitmq")
     site.python("new", "add.delay(1)")
+    site.knows_steps()
     site.environment["NEW"] = site.new.replace("@", f"@127.0.0.1:{free_port()},")
     assert counts(site.back()) == (1, 0, 0)

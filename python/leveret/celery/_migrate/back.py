@@ -108,14 +108,18 @@ class Back:
     def _parts(self) -> list[Any]:
         return [each for each in known_queues(self._client, likely=self._likely) if self._is_wanted(each.name)]
 
+    def queues(self) -> set[str]:
+        """Return the wanted queues that Leveret's broker has."""
+        return {main_queue(each.name) for each in self._parts()}
+
     def run(self, own: Any) -> None:
         """Move all jobs. `own` is kombu's connection to Leveret's broker if that is RabbitMQ, and otherwise None."""
         parts, rabbit = self._parts(), None
         if own is not None:
-            rabbit = Rabbit(own, [each.name for each in parts], "leveret.delay.32ms.v2.", lambda key: {key})
+            rabbit = Rabbit(own, self._report, [each.name for each in parts], lambda key: {key}, is_celerys=False)
             self._read_cancellations(rabbit)
         total = sum(each.ready + (each.delayed or 0) + (each.parked or 0) for each in parts)
-        self._report.move_all(lambda: self._batches(rabbit), self._move, total)
+        self._report.move_all(lambda: self._batches(rabbit), self._move, total, rabbit.close if rabbit else None)
 
     def _batches(self, rabbit: Rabbit | None) -> Iterator[list[_Stored]]:
         stored = self._in_store() if self._client.abilities().keeps_gates else iter(())

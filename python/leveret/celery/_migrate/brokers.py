@@ -49,6 +49,12 @@ def is_rabbitmq(connection: Any) -> bool:
     return bool(connection.transport.driver_type == "amqp")
 
 
+def shown_url(connection: Any) -> str:
+    """Return the URL for people. Kombu puts stars in the place of a password, also if there is none."""
+    url = str(connection.as_uri())
+    return url if connection.password else url.replace("//:**@", "//").replace(":**@", "@")
+
+
 def _checking_tls(connection: Any) -> dict[str, Any]:
     """Return TLS options that check the server's certificate and name, unless the URL says otherwise."""
     given = dict[str, Any]({} if connection.ssl is True else connection.ssl)
@@ -86,7 +92,7 @@ def connected(url: str, options: dict[str, Any], **more: Any) -> Generator[Any]:
         remedy = "no job is lost; check the server and its URL, and run the command again"
         if "CERTIFICATE_VERIFY_FAILED" in str(error):
             remedy = "name its authority with ?ssl_ca_certs=FILE in the URL, or trust any with ?ssl_cert_reqs=none"
-        raise BrokerUnavailable(f"cannot use {connection.as_uri()}: {error}; {remedy}") from error
+        raise BrokerUnavailable(f"cannot use {shown_url(connection)}: {error}; {remedy}") from error
     finally:
         with suppress(*errors):
             connection.release()

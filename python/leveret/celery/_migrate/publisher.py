@@ -44,7 +44,8 @@ class Publisher:
         self._is_amqp = is_rabbitmq(celery)
         redis = None if self._is_amqp else Redis(celery, conf, [], only=False)
         self._has_priorities = redis is None or self._knows_lists(redis.keys)
-        self._doubts_plain_list = redis is not None and not self._has_priorities and redis.may_lack_plain_lists()
+        self._doubts_plain_list = redis is not None and not self._has_priorities and not redis.reads_plain_lists()
+        self._is_unused = redis is not None and not redis.keys.used_prefixes
         if self._is_amqp:
             self._channel.tx_select()  # one wait for a batch, where kombu would confirm each message
         elif not self._has_priorities:
@@ -72,6 +73,16 @@ class Publisher:
             )
         return bool(steps) and knows_sep
 
+    def _check_place(self) -> None:
+        """Raise ValueError unless Redis itself shows that a later worker will find the jobs."""
+        if self._is_unused:
+            raise ValueError("Celery has never used this Redis database; check its URL, or start a Celery worker")
+        if self._doubts_plain_list:
+            raise ValueError(
+                f"nothing shows that Celery reads the plain list of its queue; start a Celery worker, or {_GIVE_STEPS}"
+                """; if it has no such settings, give '{"priority_steps": [0, 3, 6, 9]}'"""
+            )
+
     def _format(self, queue: str, task: str) -> str:
         """Return the format for a job. Raises ValueError if a worker may delete the job, or none would get it."""
         readers = [each for each in self._workers if each.formats and (each.queues is None or queue in each.queues)]
@@ -84,11 +95,8 @@ class Publisher:
                 "again when it is idle, or stop it and give the app its accept_content"
                 + ("" if self._is_amqp else f"; if its priority_steps lack 0, {_GIVE_STEPS}")
             )
-        if self._doubts_plain_list and not self._workers:
-            raise ValueError(
-                "Celery has had jobs only in lists for priorities, so it may not read the plain list; start a Celery "
-                f"worker, or {_GIVE_STEPS}"
-            )
+        if not self._workers:
+            self._check_place()
         if self._workers and not readers and self._needs_reader:
             raise ValueError("no Celery worker reads its queue; start one, or name the queue with -Q")
         asked = readers or self._workers
@@ -106,11 +114,6 @@ class Publisher:
             self._report.note(
                 "jobs with a priority go to the plain list of their queue, which Celery reads first; to keep "
                 f"priorities, {_GIVE_STEPS}"
-            )
-        if not self._has_priorities and not self._workers:
-            self._report.note(
-                "Celery reads these jobs only if its priority_steps include 0, as the default ones do; if not, "
-                f"migrate them to Leveret again, and on the way back {_GIVE_STEPS}"
             )
         if self._report.dry_run:
             return
@@ -132,6 +135,7 @@ class Publisher:
         """Create a queue as the app's Celery workers would. One that exists stays as it is, whatever its type."""
         conf, kombu = self._conf, import_module("kombu")
         if not state_of(self._celery, name):
+            self._report.note(f"Celery had no queue {name} there, so it was created; if it should exist, check the URL")
             kind = {"x-queue-type": "quorum"} if conf.get("task_default_queue_type") == "quorum" else {}
             given = next((each for each in conf.task_queues or () if getattr(each, "name", "") == name), None)
             queue = (given or kombu.Queue(name, queue_arguments=kind))(self._channel)

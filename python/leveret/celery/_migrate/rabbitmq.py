@@ -9,11 +9,15 @@ from importlib import import_module
 from itertools import count, takewhile
 from typing import TYPE_CHECKING, Any
 
+from leveret._admin.names import is_ordered
+from leveret._admin.wording import counted
 from leveret.celery._migrate.brokers import BATCH, PATIENCE, Waiting, in_one_of
 from leveret.celery._migrate.renewal import Renewal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
+
+    from leveret.celery._migrate.report import Report
 
 _DELAY = re.compile(r"^([01]\.){28,29}")
 """The start of a delayed message's routing key. Celery has 28 levels of delays, and Leveret 29."""
@@ -26,17 +30,36 @@ def state_of(connection: Any, queue: str) -> Any:
     return None
 
 
+def _counts_deliveries(connection: Any, queue: str) -> bool:
+    """Tell whether a queue may be a quorum queue. RabbitMQ names the type when it refuses an argument for streams."""
+    with connection.channel() as channel:
+        channel.basic_qos(0, 1, a_global=False)
+        try:
+            channel.basic_consume(queue, arguments={"x-stream-offset": "next"})
+        except import_module("amqp").PreconditionFailed as error:
+            return not str(error).endswith("rabbit_classic_queue")
+    return True
+
+
+def _lock(connection: Any) -> None:
+    """Keep other runs out until the connection closes: none would see the messages that another one holds."""
+    try:
+        connection.default_channel.queue_declare("leveret-migrate.lock", exclusive=True)
+    except import_module("amqp").ResourceLocked:
+        raise ValueError("cannot migrate: another run is moving these jobs; wait until it has finished") from None
+
+
 class Rabbit:
-    """Queues of RabbitMQ. Messages that stay are held until the connection closes, so each is seen once."""
+    """Queues of RabbitMQ. Messages that stay are held until the end, so each is seen once."""
 
     def __init__(
-        self, connection: Any, queues: list[str], levels: str, bound: Callable[[str], set[str]], *, renews: bool = False
+        self, connection: Any, report: Report, queues: list[str], bound: Callable[[str], set[str]], *, is_celerys: bool
     ) -> None:
-        """`levels` names the queues of delayed messages, without their number. `bound` gives a routing key's queues.
-
-        `renews` is for Celery's queues. Leveret's have a high delivery limit, and its workers need the counts.
-        """
-        self._renewal = Renewal(connection) if renews else None
+        """`bound` gives a routing key's queues. Raises ValueError if another run reads this virtual host."""
+        _lock(connection)
+        levels = "celery_delayed_" if is_celerys else "leveret.delay.32ms.v2."
+        self._report, self._renewal = report, Renewal(connection, is_celerys=is_celerys)
+        self._counts_deliveries = cache(partial(_counts_deliveries, connection))
         self._open: tuple[str, list[Any]] | None = None
         """The queue and the messages of the batch that the caller has."""
         self._bound = cache(bound)
@@ -63,6 +86,12 @@ class Rabbit:
         """Yield the messages that wait now. The order is the one in which delayed messages move, so none is missed."""
         for queue in (*reversed(self._levels), *self.queues):
             left = size = self._size(queue)
+            if size and self._report.dry_run and self._counts_deliveries(queue):
+                self._report.doubt(
+                    f"{counted(size, 'message')} in {queue} not checked: a quorum queue cannot be read without a "
+                    "change; the real run names the jobs that stay"
+                )
+                continue
             if late := self._late.pop(queue, []):
                 yield from self._batch(queue, late)
             while left and (wanted := min(left, BATCH, self._size(queue))):
@@ -73,33 +102,49 @@ class Rabbit:
                 self._flush(queue)
 
     def close(self) -> None:
-        """Renew the batch at which an error or a signal has ended the run."""
+        """Put back what stays, also the batch at which an error or a signal has ended the run."""
         if self._open is not None:
             queue, messages = self._open
-            self._renew(queue, messages)
+            self._keep(queue, messages)
+            while is_ordered(queue) and (wanted := min(BATCH, self._size(queue))):  # no later job may overtake them
+                self._keep(queue, self._take(queue, wanted))
             self._flush(queue)
+        for queue, messages in self._late.items():
+            self._keep(queue, messages)
+        for queue, refused in self._renewal.finish(self._channel).items():
+            self._report.doubt(
+                f"{queue} has refused the copies of {counted(refused, 'message')}, so RabbitMQ counts a delivery, and "
+                "drops them if that exceeds the delivery-limit; raise the queue's max-length before the next run"
+            )
 
     def _flush(self, queue: str) -> None:
         # A channel passes 32 acknowledgements on to a quorum queue, and the others when those are stored. Closing it
         # loses them. Each of these calls waits for the queue's log.
-        self._late[queue] = self._unseen([each for _ in range(2) if (each := self._channel.basic_get(queue))])
+        self._late[queue] = [each for _ in range(2) if (each := self._channel.basic_get(queue))]
 
-    def _unseen(self, messages: list[Any]) -> list[Any]:
-        return [each for each in messages if not (self._renewal and self._renewal.has_made(each))]
-
-    def _renew(self, queue: str, messages: list[Any]) -> None:
+    def _is_renewed(self, queue: str) -> bool:
         # A copy would begin its delay again. At its limit, a delayed message only goes on to the next level.
-        if self._renewal and queue not in self._levels:
-            self._renewal.renew(queue, messages)
+        return queue not in self._levels and self._counts_deliveries(queue)
 
-    def _batch(self, queue: str, messages: list[Any]) -> Iterator[list[Waiting]]:
+    def _keep(self, queue: str, messages: list[Any]) -> None:
+        for each in messages if self._is_renewed(queue) else ():
+            self._renewal.keep(queue, each)
+
+    def _batch(self, queue: str, taken: list[Any]) -> Iterator[list[Waiting]]:
+        messages: list[Any] = []
+        for message in taken:
+            if self._is_renewed(queue) and self._renewal.is_twin(queue, message):
+                self._channel.basic_ack(message.delivery_tag)
+                self._report.note(f"{queue} had the job {message.properties['correlation_id']} twice; one is removed")
+            else:
+                messages.append(message)
         self._open = queue, messages
         yield (batch := [self._waiting(queue, self._channel.message_to_python(each)) for each in messages])
         self._open = None
         for each in batch:
             if each.is_done:
                 each.message.ack()
-        self._renew(queue, [message for message, each in zip(messages, batch, strict=True) if not each.is_done])
+        self._keep(queue, [message for message, each in zip(messages, batch, strict=True) if not each.is_done])
 
     def _waiting(self, queue: str, message: Any) -> Waiting:
         if queue not in self._levels:
@@ -116,7 +161,7 @@ class Rabbit:
             while len(taken) < wanted:
                 self._connection.drain_events(timeout=1)
         self._channel.basic_cancel(consumer)
-        return self._unseen(taken)
+        return taken
 
     def stream(self, name: str) -> Iterator[Any]:
         """Yield the messages of a stream from its start, and then wait for more."""

@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
 _OF_CONTROL = re.compile(r"pidbox|celeryev\.")
 _RESULTS = "celery-task-meta-"
-_NO_PLAIN_LIST = "leveret-migrate.no-plain-list"
-"""This key exists if the last run that moved jobs has found them only in lists for priorities."""
+_PLAIN_LIST = "leveret-migrate.plain-list"
+"""This key exists if a run has found jobs of Celery in the plain list of a queue."""
 
 
 def _is_job(message: Any) -> bool:
@@ -79,21 +79,19 @@ class Redis:
                 found[key] = None
         return found
 
-    def may_lack_plain_lists(self) -> bool:
-        """Tell whether there are signs that Celery's `priority_steps` lack 0. It then ignores a queue's plain list."""
+    def _has_plain_list(self) -> bool:
+        return any(queue and key == (self.keys.prefix + queue).encode() for key, queue in self._lists().items())
+
+    def reads_plain_lists(self) -> bool:
+        """Tell whether Celery's `priority_steps` are known to include 0. Without it, Celery ignores plain lists."""
         if steps := self._connection.transport_options.get("priority_steps"):
-            return 0 not in steps
-        lists = self._lists()
-        if any(queue and key == (self.keys.prefix + queue).encode() for key, queue in lists.items()):
-            return False
-        return any(key[-1:].isdigit() for key in lists) or bool(self._client.exists(self.keys.prefix + _NO_PLAIN_LIST))
+            return 0 in steps
+        return self._has_plain_list() or bool(self._client.exists(self.keys.prefix + _PLAIN_LIST))
 
     def remember_lists(self) -> None:
-        """Store the answer of `may_lack_plain_lists` for the way back, because Redis deletes a list that is empty."""
-        if self.may_lack_plain_lists():
-            self._client.set(self.keys.prefix + _NO_PLAIN_LIST, "")
-        else:
-            self._client.delete(self.keys.prefix + _NO_PLAIN_LIST)
+        """Store for the way back that there is a plain list, because Redis deletes a list that is empty."""
+        if self._has_plain_list():
+            self._client.set(self.keys.prefix + _PLAIN_LIST, "")
 
     def unread(self) -> dict[str, int]:
         """Count the jobs that may be wanted, under keys that the transport options do not explain."""

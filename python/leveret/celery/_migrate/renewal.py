@@ -1,58 +1,73 @@
-"""Replaces messages that stay in a quorum queue with copies, before they reach its delivery limit.
+"""Replaces the messages that stay in a quorum queue with copies, at the end of a run.
 
-RabbitMQ counts each run that has received a message, and by default version 4 drops the message after 20. AMQP does
-not show a queue's limit, so a message is replaced as soon as it has a count.
+Such a queue counts a message that is returned. RabbitMQ drops it at a limit that AMQP does not show, and Leveret's
+workers take the count for a crash. A copy has no count.
 """
 
 from __future__ import annotations
 
-from functools import partial
+import hashlib
+import pickle
+import tempfile
+from collections import Counter
 from importlib import import_module
 from typing import Any
 
 from leveret.celery._migrate.brokers import PATIENCE
-from leveret.celery._state import uuid
 
-_COPIED_BY, _COUNT = "x-leveret-copied-by", "x-delivery-count"
-_LEFT_OUT = {_COUNT, "x-acquired-count", "CC"}
-"""Headers that a copy lacks. With `CC` it would reach other queues again."""
+_MARK = "x-leveret-copied-by"
+_LEFT_OUT = {"x-delivery-count", "x-acquired-count", "CC", _MARK}
+"""Headers that are not copied. With `CC` the copy would reach other queues again."""
 
 
 def _headers(message: Any) -> dict[str, Any]:
-    return dict[str, Any](message.headers or ())
+    return {name: value for name, value in dict[str, Any](message.headers or ()).items() if name not in _LEFT_OUT}
 
 
 class Renewal:
     """The copies of one run. Its messages are those of py-amqp, because kombu's have a decompressed body."""
 
-    def __init__(self, connection: Any) -> None:
-        self._connection, self._run = connection, uuid()
-        self._published = 0
-        self._unconfirmed: dict[int, Any] = {}
-        """The originals, by the numbers of their copies."""
-        self._channel = connection.channel()
-        self._channel.confirm_select()  # a transaction would acknowledge an original although its copy is refused
-        self._channel.events["basic_ack"].add(partial(self._answered, is_stored=True))
-        self._channel.events["basic_nack"].add(partial(self._answered, is_stored=False))
+    def __init__(self, connection: Any, *, is_celerys: bool) -> None:
+        self._connection, self._is_celerys = connection, is_celerys
+        self._file = tempfile.TemporaryFile()  # noqa: SIM115 - `finish` closes it
+        self._kept = 0
+        self._seen: set[bytes] = set()
 
-    def has_made(self, message: Any) -> bool:
-        """Tell whether a message is a copy of one that this run has seen."""
-        return bool(_headers(message).get(_COPIED_BY) == self._run)
+    def is_twin(self, queue: str, message: Any) -> bool:
+        """Tell whether this run has seen the same job, because a killed one has left an original and its copy."""
+        job = message.properties.get("correlation_id")
+        if not (
+            self._is_celerys and job and (message.delivery_info["redelivered"] or _MARK in (message.headers or ()))
+        ):
+            return False
+        digest = hashlib.sha256(repr((queue, job, sorted(_headers(message).items()), message.body)).encode()).digest()
+        is_seen = digest in self._seen
+        self._seen.add(digest)
+        return is_seen
 
-    def renew(self, queue: str, messages: list[Any]) -> None:
-        """Replace those that have a count. An original is acknowledged when the queue has stored its copy."""
-        for each in messages:
-            if _headers(each).get(_COUNT):
-                headers = {name: value for name, value in _headers(each).items() if name not in _LEFT_OUT}
-                about = each.properties | {"application_headers": headers | {_COPIED_BY: self._run}, "user_id": None}
-                self._published += 1
-                self._unconfirmed[self._published] = each
-                self._channel.basic_publish(import_module("amqp").Message(each.body, **about), routing_key=queue)
-        while self._unconfirmed:
-            self._connection.drain_events(timeout=PATIENCE)
+    def keep(self, queue: str, message: Any) -> None:
+        """Note a message that stays. One of Leveret's keeps a count that it has, because its job may have begun."""
+        if self._is_celerys or not message.delivery_info["redelivered"]:
+            headers = _headers(message) | ({_MARK: "migrate"} if self._is_celerys else {})
+            about = message.properties | {"application_headers": headers, "user_id": None}
+            pickle.dump((queue, message.delivery_tag, message.body, about), self._file)
+            self._kept += 1
 
-    def _answered(self, last: int, multiple: int, *, is_stored: bool) -> None:
-        for number in [each for each in self._unconfirmed if each == last or (multiple and each < last)]:
-            original = self._unconfirmed.pop(number)
-            if is_stored:
-                original.channel.basic_ack(original.delivery_tag)
+    def finish(self, holder: Any) -> Counter[str]:
+        """Replace the messages, which the channel `holder` has received. Count by queue the copies that are refused.
+
+        One follows the other, so a kill leaves at most one twice. A transaction would lose one whose copy is refused.
+        """
+        amqp, refused = import_module("amqp"), Counter[str]()
+        with self._file as file:
+            channel = self._connection.channel()
+            file.seek(0)
+            for _ in range(self._kept):
+                queue, tag, body, about = pickle.load(file)  # noqa: S301 - `keep` has written it
+                try:
+                    channel.basic_publish_confirm(amqp.Message(body, **about), routing_key=queue, timeout=PATIENCE)
+                except amqp.exceptions.MessageNacked:
+                    refused[queue] += 1
+                else:
+                    holder.basic_ack(tag)
+        return refused

@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 import sys
 from collections import Counter, defaultdict
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
@@ -26,8 +26,7 @@ class Report:
 
     def __init__(self, *, dry_run: bool, as_json: bool) -> None:
         self.dry_run = dry_run
-        self.is_unsure = False
-        """Whether jobs may have stayed that the source does not show."""
+        self._is_unsure = False
         self._notes: dict[str, None] = {}
         self._as_json = as_json
         self._counts: defaultdict[str, Counter[str]] = defaultdict(Counter)
@@ -38,6 +37,15 @@ class Report:
     def note(self, *texts: str) -> None:
         """Add lines for people. Each is printed once."""
         self._notes |= dict.fromkeys(texts)
+
+    def doubt(self, *texts: str) -> None:
+        """Say why jobs may stay that the run has not seen. Any such line makes the exit code 1."""
+        self._is_unsure |= bool(texts)
+        self.note(*texts)
+
+    def seen_queues(self) -> set[str]:
+        """Return the queues that had jobs."""
+        return set(self._counts)
 
     def filled_queues(self) -> set[str]:
         """Return the queues of which jobs have moved."""
@@ -84,12 +92,16 @@ class Report:
     def _counted(self) -> int:
         return sum(counts.total() for counts in self._counts.values())
 
-    def move_all(self, read: Callable[[], Iterable[T]], move: Callable[[T], object], total: int) -> None:
+    def move_all(
+        self, read: Callable[[], Iterable[T]], move: Callable[[T], object], total: int, close: Callable[[], None] | None
+    ) -> None:
         """Move the batches of `read`, until a pass over them finds no new job. Show the progress towards `total`.
 
-        After a signal, the current batch is finished, so no job is left in both brokers.
+        After a signal, the current batch is finished and `close` is called, so no job is left in both brokers.
         """
-        with self._deferring_signals(), _common.Progress(shown=True) as bars:
+        with self._deferring_signals(), _common.Progress(shown=True) as bars, ExitStack() as stack:
+            if close:
+                stack.callback(close)
             show = bars.report("checking" if self.dry_run else "moving")
             for number in range(1 if self.dry_run else _PASSES + 1):
                 before, self._is_last_pass = self._counted(), number == _PASSES
@@ -122,4 +134,4 @@ class Report:
                 print(_common.plain(line))  # noqa: T201 - a command
         if self._is_interrupted:
             raise click.ClickException("interrupted; no job is lost, and a second run goes on")
-        return 1 if totals["stayed"] or self.is_unsure else 0
+        return 1 if totals["stayed"] or self._is_unsure else 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import ssl
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -13,15 +13,17 @@ from urllib.parse import parse_qsl
 import msgspec
 
 from leveret import _core
+from leveret._admin.brokers import file_of
 from leveret._admin.wording import counted
 from leveret._admin.workers import workers
 from leveret._tasks.publishing import connection_of
 from leveret.celery._flows import PASSING
 from leveret.celery._loading import import_tasks
 from leveret.celery._migrate.back import Back
-from leveret.celery._migrate.brokers import Waiting, connected, is_rabbitmq
+from leveret.celery._migrate.brokers import Waiting, connected, is_rabbitmq, shown_url
 from leveret.celery._migrate.celery_workers import has_had_workers, running_workers
 from leveret.celery._migrate.forward import Forward
+from leveret.celery._migrate.own_broker import own_broker
 from leveret.celery._migrate.rabbitmq import Rabbit, state_of
 from leveret.celery._migrate.redis_lists import Redis
 from leveret.celery._migrate.report import Report
@@ -106,17 +108,17 @@ class _ToLeveret:
         def bound(key: str) -> set[str]:  # AMQP cannot read bindings
             return queues_for_key(conf, key) or ({key} if key and state_of(celery, key) else set())
 
-        source = Rabbit(celery, self.queues, "celery_delayed_", bound, renews=True)
+        source = Rabbit(celery, report, self.queues, bound, is_celerys=True)
         if not self.only:
             found = ", ".join(source.queues) or "none"
             report.note(f"RabbitMQ cannot list its queues; found {found}; name any others with -Q")
+            if not source.queues:
+                report.doubt("Celery has none of the app's queues in this virtual host; check its URL")
         self._note_unknown(source.queues)
         self._check_stopped(source.workers())
-        with closing(source):
-            self._move(source.batches, source.total())
+        self._move(source.batches, source.total(), source.close)
         if not self.workers_exited and has_had_workers(celery, conf):
-            report.is_unsure = True
-            report.note(
+            report.doubt(
                 "a Celery worker that is stopping may still hold jobs, which RabbitMQ does not show; when all have "
                 "exited, run the command again with --workers-exited"
             )
@@ -124,7 +126,6 @@ class _ToLeveret:
     def from_redis(self, celery: Any) -> None:
         conf, report = self.app.conf, self.report
         source = Redis(celery, conf, self.queues, only=self.only)
-        report.note(*source.keys.doubts())
         running = running_workers(celery, conf)
         self._check_stopped([it.name for it in running if it.queues is None or any(map(source.is_wanted, it.queues))])
         self.revoked.update(source.revoked())
@@ -132,14 +133,16 @@ class _ToLeveret:
             if not report.dry_run:
                 source.remember_lists()
             self._move(partial(source.batches, dry_run=report.dry_run), source.total())
-        self._note_unknown({*source.keys.declared(), *report.filled_queues()})
+        if not report.seen_queues():
+            report.doubt(*source.keys.doubts())
+        self._note_unknown({*source.keys.declared(), *report.seen_queues()})
         for name, jobs in source.unread().items():
             remedy = "give its global_keyprefix, sep or unacked_key with --transport-options, or name its queue with -Q"
             report.stays(name, None, None, f"{counted(jobs, 'job')} under an unknown key; {remedy}", jobs)
 
     def _note_unknown(self, known: Iterable[str]) -> None:
         if self.only and (unknown := set(self.queues).difference(known)):
-            self.report.note(
+            self.report.doubt(
                 f"Celery has declared no queue named {', '.join(sorted(unknown))}; check the names after -Q"
             )
 
@@ -147,14 +150,34 @@ class _ToLeveret:
         self.report.check_stopped(running)
         self.workers_exited |= bool(running)  # a dry run on a live site predicts the run after their exit
 
-    def _move(self, read: Callable[[], Iterable[list[Waiting]]], total: int) -> None:
+    def _move(
+        self, read: Callable[[], Iterable[list[Waiting]]], total: int, close: Callable[[], None] | None = None
+    ) -> None:
         forward = Forward(self.app, self.report, self.revoked, moves_held=self.workers_exited)
         wanted = set(self.queues) if self.only else None
         try:
-            self.report.move_all(read, lambda batch: forward.move([it for it in batch if it.may_be_in(wanted)]), total)
+            self.report.move_all(
+                read, lambda batch: forward.move([it for it in batch if it.may_be_in(wanted)]), total, close
+            )
         except PASSING as error:
             cause = str(error).partition(";")[0]
             raise BrokerUnavailable(f"{cause}; no job is lost; check DESTINATION, and run the command again") from error
+
+
+def _read_queues(app: Any, own: str, *, is_back: bool) -> list[str]:
+    """Return the queues that Leveret's workers read. Raises ValueError if the URL of its broker may be mistyped."""
+    connection = connection_of(app.leveret)
+    path = file_of(connection.url)
+    is_missing = path is not None and not path.exists()
+    if is_back and is_missing:
+        raise ValueError(f"cannot migrate from {path}: there is no such file; check the URL of Leveret's broker")
+    running = [] if is_missing else workers(connection.client())
+    if not (is_back or running or connection.url == own):
+        raise ValueError(
+            f"cannot migrate to {connection.url}: no worker runs there, and the app's broker is {own or 'another'}; "
+            "check DESTINATION, and if it is right, start a worker or set CELERY_BROKER_URL to it"
+        )
+    return [queue for each in running for queue in each.main_queues]
 
 
 def migrate(load: Callable[[], Any], chosen: list[str], options: dict[str, Any]) -> int:
@@ -164,6 +187,7 @@ def migrate(load: Callable[[], Any], chosen: list[str], options: dict[str, Any])
     if not _may_be_celerys(celery_url):
         raise ValueError("cannot migrate: SOURCE must be Celery's redis:// or amqp:// URL; for the way back add --back")
     revoked = _revoked(options["revoked"])
+    own = own_broker(load)
     os.environ["CELERY_BROKER_URL"] = url
     os.environ.setdefault("LEVERET_PUBLISH_DEADLINE", "30")  # a killed run holds its ids for longer than `delay` waits
     app = load()
@@ -176,19 +200,23 @@ def migrate(load: Callable[[], Any], chosen: list[str], options: dict[str, Any])
     report = Report(dry_run=options["dry_run"], as_json=options["as_json"])
     with connected(celery_url, dict(app.conf.broker_transport_options or (), **options["transport_options"])) as celery:
         _check_apart(celery, url)
-        if is_back:
-            _common.client(url, must_exist=True).close(0)
-        read = [queue for each in workers(connection.client()) for queue in each.main_queues]
+        read = _read_queues(app, own, is_back=is_back)
         of_tasks = [task.queue for task in app.leveret.tasks.values()]
         queues = chosen or [*dict.fromkeys([*declared_queues(app.conf), *of_tasks, *read])]
         if not is_back:
             if not read:
-                report.note(f"no worker reads {connection.url} now; check that URL, and start one")
+                report.note(f"no worker reads {connection.url} now; start one")
             run = _ToLeveret(app, report, queues, bool(chosen), revoked, options["workers_exited"])
             (run.from_rabbitmq if is_rabbitmq(celery) else run.from_redis)(celery)
             if read and (unread := report.filled_queues().difference(read)):
                 report.note(f"no worker reads these queues now; start one with -Q {','.join(sorted(unread))}")
-            return report.end(celery.as_uri(), connection.url)
-        with _through_kombu(url) as own:
-            Back(app, report, celery, queues, only=bool(chosen)).run(own)
-        return report.end(connection.url, celery.as_uri())
+            return report.end(shown_url(celery), connection.url)
+        with _through_kombu(url) as rabbitmq:
+            back = Back(app, report, celery, queues, only=bool(chosen))
+            back.run(rabbitmq)
+        found = back.queues() | report.seen_queues()
+        if unknown := set(chosen).difference(found, declared_queues(app.conf), of_tasks):
+            report.doubt(f"Leveret has no queue named {', '.join(sorted(unknown))}; check the names after -Q")
+        if not found and connection.url != own:
+            report.doubt(f"{connection.url} has none of the queues, and is not the app's broker; check that URL")
+        return report.end(connection.url, shown_url(celery))
