@@ -15,7 +15,9 @@ from leveret._tasks.publishing import including
 from leveret.celery import _flows, _sending
 from leveret.celery._broker import Broker, refusal_of_steps
 from leveret.celery._packing import packed, split
+from leveret.celery._routes import routed
 from leveret.celery._running import overrides
+from leveret.celery._state import running
 from leveret.celery._trees import Node, firsts, named, parts, tasks, tree
 from leveret.celery._values import encoded, for_each, sendable
 from leveret.celery.result import ResultBase
@@ -67,6 +69,18 @@ class Rehearsal(Broker):
         for node in nodes:
             with _warning():
                 self._check_tree(node, is_final=is_final)
+
+    def check_retry(self, signature: Any, sent: dict[str, Any]) -> None:
+        """Warn if a retry could not be sent. With other options than the job was `sent` with, the job waits for it."""
+        kept = routed(self._app, signature["task"], sent)
+        given = {name: value for name, value in signature["options"].items() if name not in {"countdown", "eta"}}
+        self.check_send(signature, waits=any(value not in (None, kept.get(name)) for name, value in given.items()))
+
+    def check_id(self, task: str, job: object) -> None:
+        """Warn if the running job has this id. Other eager jobs have finished, so their ids are free."""
+        if job and (sender := running.get()) is not None and str(sender.request.id) == str(job):
+            with _warning():
+                raise _sending.refusal_of_id(task, str(job))
 
     def check_result(self, task: Any, value: Any) -> None:
         """Warn if a worker could not store what a task has returned."""

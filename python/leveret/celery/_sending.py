@@ -266,6 +266,13 @@ def result_of(app: Any, job: Prepared) -> AsyncResult:
     return result
 
 
+def refusal_of_id(task: str, job: str) -> ValueError:
+    """Return the error for a `task_id` that is in use."""
+    return ValueError(
+        f'cannot send "{task}": an unfinished job has the id "{job}"; choose another task_id, or wait for that job'
+    )
+
+
 def send(app: Any, job: Prepared, *, retry: bool) -> AsyncResult:
     """Send a job. Raises ValueError if an unfinished job has its id. With `retry`, wait for a lost connection."""
     call: Any = call_of(app, job)
@@ -277,10 +284,7 @@ def send(app: Any, job: Prepared, *, retry: bool) -> AsyncResult:
     result.sent = None if job["options"]["ignore_result"] else sent
     if sent.duplicate:
         if sent.id == stored_id(job["id"]):
-            raise ValueError(
-                f'cannot send "{job["task"]}": an unfinished job has the id "{job["id"]}"; choose another task_id, or '
-                "wait for that job"
-            )
+            raise refusal_of_id(job["task"], job["id"])
         result.id = sent.id  # the job that has its idempotency key
     else:
         announce(job)

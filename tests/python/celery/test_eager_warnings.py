@@ -103,3 +103,22 @@ def test_settings_that_only_a_real_send_reads_are_checked(app, echo, settings, t
     app.conf.update(settings)
     with pytest.warns(RuntimeWarning, match=text):
         assert (echo.s() | echo.s()).delay().get() == 1
+
+
+def test_a_send_with_the_id_of_the_running_job_warns(app, echo):
+    outer = app.task(name="outer")(lambda job: echo.apply_async(task_id=job).id)
+    assert outer.apply_async(["two"], task_id="one").get() == "two"
+    with pytest.warns(RuntimeWarning, match='an unfinished job has the id "one"'):
+        outer.apply_async(["one"], task_id="one")
+
+
+def test_a_retry_in_another_queue_warns_if_the_broker_cannot_keep_a_job_that_waits(app):
+    app.conf.update(task_always_eager=True, broker_url="amqp://broker.invalid")
+
+    @app.task(bind=True)
+    def again(self, queue):
+        return self.request.retries or self.retry(queue=queue, countdown=5)
+
+    assert again.delay("celery").get() == again.apply_async(["slow"], queue="slow").get() == 1
+    with pytest.warns(RuntimeWarning, match="RabbitMQ without a database"):
+        assert again.delay("slow").get() == 1

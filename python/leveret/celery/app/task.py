@@ -7,6 +7,7 @@ from __future__ import annotations
 import inspect
 import logging
 import sys
+from contextvars import ContextVar
 from copy import deepcopy
 from functools import lru_cache, partial, wraps
 from importlib import import_module
@@ -33,6 +34,9 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from leveret.celery.result import AsyncResult, EagerResult
+
+_eager_options: ContextVar[dict[str, Any] | None] = ContextVar("leveret.celery.eager_options", default=None)
+"""Those of the running eager call."""
 
 __all__ = ["BaseTask", "Context", "Task", "check_options", "set_up"]
 
@@ -171,6 +175,7 @@ class Task(Refusing):
             _sending.check_options(self.name, routed(app, self.name, options))
             sent = Signature(self, args, kwargs, options, link=link, link_error=link_error)
             app.rehearsal.check_send(sent, is_final=True)
+            app.rehearsal.check_id(self.name, task_id)
             args, kwargs = for_each(_copied, args or (), kwargs or {})
             with setting(joins_denied, True):  # noqa: FBT003 - the variable's value
                 return self.apply(args, kwargs, task_id=task_id, link=link, link_error=link_error, **options)
@@ -190,7 +195,8 @@ class Task(Refusing):
 
     def apply(self, args: Any = None, kwargs: Any = None, **options: Any) -> EagerResult:
         """Run the task in this thread, with its hooks, signals and retries. With `throw`, raise its exception."""
-        result = _running.apply(self, args, kwargs, options)
+        with setting(_eager_options, options):
+            result = _running.apply(self, args, kwargs, options)
         try:
             if self.app.conf.task_always_eager and result.successful():
                 self.app.rehearsal.check_result(self, result.result)
@@ -268,7 +274,8 @@ class Task(Refusing):
             if asked is not None:
                 times = {"countdown": countdown, "eta": eta}
                 if request.is_eager and self.app.conf.task_always_eager:
-                    self.app.rehearsal.check_send(Signature(self, args, kwargs, options | times))
+                    sent = _own_options(self) | (_eager_options.get() or {})
+                    self.app.rehearsal.check_retry(Signature(self, args, kwargs, options | times), sent)
                 asked.append((retry, following if request.is_eager else self._next_job(args, kwargs, times, options)))
             if throw:
                 raise retry
