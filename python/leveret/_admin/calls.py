@@ -42,15 +42,22 @@ def parameters_of(tasks: Mapping[str, Any], job: Job) -> list[str | None] | None
         count = len(line.args or ())
         # Arguments that the task has refused may have been sent for an older signature.
         is_known = isinstance(job.task, str) and job.task in tasks and job.reason != "bad_arguments"
-        is_known = is_known and not is_rearranged(spec_of(tasks[str(job.task)]).function, count, line.kwargs or ())
-        names = _positional_names(tasks[str(job.task)], count) if is_known else []
+        is_known = is_known and not is_rearranged(_function_of(tasks[str(job.task)]), count, line.kwargs or ())
+        names = positional_names(tasks[str(job.task)], count) if is_known else []
         return [*names[:count], *[None] * (count - len(names))]
     return None
 
 
-def _positional_names(task: Any, count: int) -> list[str]:
+def _function_of(task: Any) -> Any:
+    """Return the application's function. The handler of a Celery task only passes its arguments on."""
+    function = spec_of(task).function
+    return getattr(function, "passes_to", function)
+
+
+def positional_names(task: Any, count: int) -> list[str]:
+    """Return the positional parameters of a task. `*args` is there `count` times."""
     names: list[str] = []
-    for name, parameter in _signature(spec_of(task).function).parameters.items():
+    for name, parameter in _signature(_function_of(task)).parameters.items():
         if parameter.kind is Parameter.VAR_POSITIONAL:
             names += [f"*{name}"] * count
         elif parameter.kind not in {Parameter.KEYWORD_ONLY, Parameter.VAR_KEYWORD}:

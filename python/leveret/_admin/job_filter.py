@@ -123,12 +123,12 @@ class Filter(NamedTuple):
             if self.contains and not contains(job, self.contains, self.known):
                 return False
         return (not self.error or self.error.casefold() in _last_error(job).casefold()) and (
-            not self.cause or self.cause == _cause(job)
+            not self.cause or self.cause == cause_of_job(job)
         )
 
     def cause_in(self, job: DeadJob) -> str:
         """Return why a job died, without what differs from job to job, and without hidden values."""
-        return _cause(job if self.hide is None else self.hide(job.job()))
+        return cause_of_job(job if self.hide is None else self.hide(job.job()))
 
     def match_record(self, text: str) -> DeadJob | None:
         """Return the job of a dead record if it matches."""
@@ -192,7 +192,8 @@ def _member(name: str, value: str) -> str:
     return f'"{name}":{json.dumps(value, ensure_ascii=False)}' if value.isprintable() else ""
 
 
-def _cause(job: Job | DeadJob) -> str:
+def cause_of_job(job: Job | DeadJob) -> str:
+    """Return why a job failed, without what differs from job to job."""
     return cause_of(job.error) or job.reason or ""
 
 

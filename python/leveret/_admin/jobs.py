@@ -73,6 +73,8 @@ class Job(NamedTuple):
     """The one in which a list has found it."""
     waits_for: str = ""
     """If it is parked: `answer:NAME`, `children`, `sleep:NAME` or `limit:NAME`."""
+    reply: str | None = None
+    """Its reply address, if that was read with it."""
 
     @property
     def sent(self) -> int | None:
@@ -114,7 +116,7 @@ class Job(NamedTuple):
     def as_json(self) -> dict[str, Any]:
         """Return it as `leveret jobs list --json` prints it."""
         fields = self._asdict()
-        del fields["line"], fields["message"]
+        del fields["line"], fields["message"], fields["reply"]
         if self.state != "parked":
             del fields["waits_for"]
         if self.state in STATES:
@@ -184,6 +186,7 @@ class DeadJob(NamedTuple):
             error=self.error,
             worker=attempts[-1].get("worker") if attempts else None,
             finished=self.time,
+            reply=str(self.written.get("reply") or ""),
         )
 
     def as_json(self) -> dict[str, Any]:
@@ -264,7 +267,10 @@ class Message(msgspec.Struct, frozen=True):
                 job = job_of(line, f"{self.id}/{number}", queue, state)
                 due = self.due if 0 < self.due < NEVER else None
                 time = job.time or sent(self.id)
-                yield number, job._replace(due=due, time=time, message=self.id, waits_for=self.waits_for)
+                yield (
+                    number,
+                    job._replace(due=due, time=time, message=self.id, waits_for=self.waits_for, reply=self.reply),
+                )
 
 
 def for_people(value: bytes) -> bytes:

@@ -273,6 +273,7 @@ class Broker:
             return _running.handle(app.tasks[name], args, kwargs)
 
         handler.__module__, handler.__qualname__ = type(task).__module__, name.rpartition(".")[2]
+        vars(handler)["passes_to"] = task.run  # its parameters name the arguments in searches and for `--hide`
         own = dict(task.leveret or {})
         if own and not _running.overrides(task, "__call__"):  # keys and limits name the task's parameters
             vars(handler)["__signature__"] = signature_of(task.run)

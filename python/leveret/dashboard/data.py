@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret.dashboard.broker import Broker
     from leveret.dashboard.poller import Seen, Watch
+    from leveret.dashboard.redaction import Related
 
 _PAGE = 50
 """Steps of a page."""
@@ -135,8 +136,9 @@ class Data:
                 raise NotFound(f"{error}. {why(client, id_, queue, discreet=bool(self._hiding))}") from None
             is_done = details.job.state == "succeeded" and "ended_error" not in (details.more or {})
             reason = None if is_done else why(client, id_, queue, discreet=bool(self._hiding))
-            details = details._replace(parent=details.parent and self._id_of(client, details.parent))
-            return details, reason, self._learned(client, details)
+            related = self._hiding.related()
+            details = details._replace(parent=details.parent and self._id_of(client, details.parent, related))
+            return details, reason, self._learned(client, details, related)
 
         details, reason, learned = self._broker.search(ask)
         job = details.job
@@ -155,17 +157,18 @@ class Data:
             shown["waits_for"] = self._hiding.wait(whole)
         return shown | learned
 
-    def _learned(self, client: Client, details: Details) -> dict[str, Any]:
-        """Return what `Hiding` must know of a job with steps, as a field that it removes."""
+    def _learned(self, client: Client, details: Details, related: Related) -> dict[str, Any]:
+        """Return what `Hiding` must know of a job's steps and relatives, as fields that it removes."""
         job = details.job if isinstance(details.job, Job) else details.job.recorded
+        fields = related(job)
         if self._hiding and job and (not job.shows_all_values or (details.gate is None and self._hiding.shares(job))):
-            return {LEARNED: None}
+            return fields | {LEARNED: None}
         if not self._hiding or details.gate is None:
-            return {}
-        return {LEARNED: learned_by(client, details.job.id, details.gate)}
+            return fields
+        return fields | {LEARNED: learned_by(client, details.job.id, details.gate)}
 
-    def _id_of(self, client: Client, id_: str) -> str:
-        return self._hiding.id_of(shown_id(id_), partial(_whole_job, client))
+    def _id_of(self, client: Client, id_: str, related: Related) -> str:
+        return self._hiding.id_of(shown_id(id_), partial(_whole_job, client), related)
 
     def _with_parameters(self, details: Details) -> dict[str, Any]:
         job = details.job if isinstance(details.job, Job) else details.job.recorded
@@ -182,7 +185,7 @@ class Data:
             if details.gate is None:
                 return {"steps": [], "before": 0, "total": 0}
             page = steps_of(client, details.gate, _PAGE, None if before is None else int(before))
-            job = self._with_parameters(details) | self._learned(client, details)
+            job = self._with_parameters(details) | self._learned(client, details, self._hiding.related())
             return page._asdict() | {"steps": self._hiding.steps([_step(step) for step in page.steps], job)}
 
         return self._broker.search(ask)
@@ -194,9 +197,10 @@ class Data:
         def ask(client: Client) -> dict[str, Any]:
             page = children_of(client, query["group"], _CHILDREN, query.get("after", ""))
             with_steps = having_steps(client, [child.id for child in page.children])
+            related = self._hiding.related()
             children = [
                 {
-                    "id": self._id_of(client, child.id),
+                    "id": self._id_of(client, child.id, related),
                     "task": child.task,
                     "queue": main_queue(child.queue),
                     "state": ON_PAGE.get(child.state, child.state),
@@ -214,8 +218,8 @@ class Data:
 
         def ask(client: Client) -> dict[str, Any]:
             found, left_out = find_limits(client, names=names, key=key, waiting=waiting, most=_KEYS, patience=_PATIENCE)
-            find = partial(_whole_job, client, is_quick=True)
-            limits = [each.as_json() | {"key": self._hiding.key(each, find)} for each in found]
+            find, related = partial(_whole_job, client, is_quick=True), self._hiding.related()
+            limits = [each.as_json() | {"key": self._hiding.key(each, find, related)} for each in found]
             return {
                 "limits": [each for each in limits if key in {None, each["key"]}],  # a hidden key confirms no guess
                 "left_out": [left._asdict() for left in left_out],

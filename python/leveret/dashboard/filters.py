@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from leveret._admin.job_filter import cause_of_job
 from leveret._admin.search import Filter
 from leveret._base.durations import seconds_of
 from leveret._base.job_ids import with_slash
 from leveret._jobs.states import FINAL
+from leveret.dashboard.redaction import HIDDEN
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from leveret.dashboard.redaction import Hiding
+    from leveret._admin.jobs import Job
+    from leveret.dashboard.redaction import Hiding, Related
 
 STATES = {"queued": "queued", "delayed": "scheduled"} | {each: each for each in ("parked", "running", "dead", *FINAL)}
 """The states on the page, and what they are called elsewhere."""
@@ -57,7 +61,7 @@ def filter_of(given: Mapping[str, Any], now: int, hiding: Hiding, ids: Sequence[
     if hiding and ":" in fields.get("waits", ""):
         raise ValueError("cannot filter by the name of a wait: it may contain a hidden value; leave out the name")
     chosen = [*ids, *([fields["id"]] if "id" in fields else [])]
-    return Filter(
+    meant = Filter(
         queues=[fields["queue"]] if "queue" in fields else [],
         states=[STATES.get(state, state) for state in states],
         tasks=[fields["task"]] if "task" in fields else [],
@@ -68,11 +72,26 @@ def filter_of(given: Mapping[str, Any], now: int, hiding: Hiding, ids: Sequence[
         older=time_of(fields["older"], now) if "older" in fields else None,
         contains=fields.get("contains", ""),
         cause=fields.get("cause", ""),
-        hide=hiding.job if hiding else None,
         known=hiding.app.tasks,
         is_picked=bool(ids),
         version=_version(fields["version"]) if "version" in fields else None,
     ).waiting_for(fields.get("waits"))
+    return meant._replace(hide=partial(_as_shown, meant, hiding, hiding.related(), set())) if hiding else meant
+
+
+def _as_shown(meant: Filter, hiding: Hiding, related: Related, harmless: set[str], job: Job) -> Job:
+    """Return a job without hidden values.
+
+    Reading its relatives is slow. That happens only if it has the text of the filter, or a cause that is not yet among
+    the `harmless` ones, which other jobs show.
+    """
+    shown = hiding.job(job)
+    if meant.contains or meant.error:
+        may_fit = HIDDEN in meant.error or meant._replace(cause="").fits(shown)
+        return hiding.job(job, related) if may_fit else shown
+    if (cause := cause_of_job(shown)) not in harmless and cause_of_job(shown := hiding.job(job, related)) == cause:
+        harmless.add(cause)
+    return shown
 
 
 def _version(text: str) -> int:

@@ -10,12 +10,14 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, quote_plus
 
-from leveret._admin.calls import named, parameters_of
+from leveret._admin.calls import named, parameters_of, positional_names
 from leveret._admin.learned import Learned
 from leveret._base.job_ids import is_made
+from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
 from leveret._types.annotations import signature_of
 from leveret._types.batches import batching_of
+from leveret.dashboard.relatives import Relatives
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -24,9 +26,13 @@ if TYPE_CHECKING:
     from leveret._admin.limits import Key
     from leveret._tasks.registry import AnyApp
 
+    Related = Callable[[Job | None], dict[str, Any]]
+
 HIDDEN = "(hidden)"
 LEARNED = "learned by its steps"
 """A field of a job that is never shown: its `Learned`, or None if its handler had values that are not at hand."""
+RELATED = "hidden in its relatives"
+"""A field of a job that is never shown: the set of these values."""
 _TYPE = re.compile(r"((?:[a-z_][a-z0-9_]*\.)*)((?:[\w<>]+\.<locals>\.)?[A-Z][A-Za-z0-9_]*|crashed)(?=:|$)")
 _OF_CHILD = re.compile(r"[\w.]*Job(Dead|Expired):")
 _CUT_KEY = re.compile(r"…\d+$")
@@ -59,13 +65,26 @@ class Hiding:
         """Tell whether anything is hidden."""
         return bool(self._names)
 
+    def related(self) -> Related:
+        """Return a function for one request that gives a job's field `RELATED`. It asks the broker."""
+        relatives = Relatives(connection_of(self.app).client, self._secrets_of)
+        return lambda job: {RELATED: relatives.secrets(job)} if self._names and job else {}
+
+    def _secrets_of(self, job: Job, values: list[Any]) -> set[str]:
+        secrets: set[str] = set()
+        if (parameters := parameters_of(self.app.tasks, job)) is not None:
+            # An argument without a known name is no reason to hide its value in other jobs.
+            self._arguments({"arguments": job.arguments, "parameters": [name or "" for name in parameters]}, secrets)
+        self._fields([job.headers, values], secrets)
+        return secrets
+
     def steps(self, steps: list[dict[str, Any]], job: dict[str, Any]) -> list[dict[str, Any]]:
         """Return steps of a job, with their results as texts, and without hidden values in these and in their names.
 
         Both are hidden if not all values of the job are at hand, because they may contain any of them.
         """
         owns = [{name: step[name] for name in ("name", "result") if name in step} for step in steps]
-        secrets: set[str] = set()
+        secrets = set[str](job.get(RELATED, ()))
         if self._names:
             if not _has_arguments(job) or not self._note_learned(job, secrets):
                 return [step | dict.fromkeys(own, HIDDEN) for step, own in zip(steps, owns, strict=True)]
@@ -92,14 +111,14 @@ class Hiding:
             return len(named(job.arguments, parameters_of({}, job))) == 1
         return batching_of(spec_of(task).function) is not None
 
-    def id_of(self, id_: str, find: Callable[[str], Job | None]) -> str:
+    def id_of(self, id_: str, find: Callable[[str], Job | None], related: Related) -> str:
         """Return the id of a related job as its own page shows it. An application may have made it of an argument."""
         if not self._names or is_made(id_):
             return id_
         if (job := find(id_)) is None or (parameters := parameters_of(self.app.tasks, job)) is None:
             return HIDDEN
         fields = {"id": id_, "arguments": job.arguments, "headers": job.headers, "parameters": parameters}
-        return str(self._job(fields)["id"])
+        return str(self._job(fields | related(job))["id"])
 
     def _note_learned(self, job: dict[str, Any], secrets: set[str]) -> bool:
         """Note the hidden values that a job has learned. Returns False if they are not at hand."""
@@ -116,7 +135,7 @@ class Hiding:
         """Return what a job waits for. Its name is left out if it may contain a hidden value."""
         return job.waits_for.partition(":")[0] if self._names else job.waits_for
 
-    def key(self, limit: Key, find: Callable[[str], Job | None]) -> str | None:
+    def key(self, limit: Key, find: Callable[[str], Job | None], related: Related) -> str | None:
         """Return the key of a limit, unless it may be a hidden value, a part of one, or contain one.
 
         The job with its oldest permit tells which values are hidden. Without such a job, any key may contain one.
@@ -134,7 +153,7 @@ class Hiding:
         if job is None or not job.shows_all_values or (parameters := parameters_of(self.app.tasks, job)) is None:
             return HIDDEN
         fields = {"key": key, "arguments": job.arguments, "headers": job.headers, "parameters": parameters}
-        return key if self._job(fields)["key"] == key else HIDDEN
+        return key if self._job(fields | related(job))["key"] == key else HIDDEN
 
     def failures(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Join the rows of `History.failures` that differ only in hidden texts. The most frequent come first."""
@@ -153,9 +172,10 @@ class Hiding:
         """Return an answer without hidden arguments, wherever jobs and errors are in it."""
         return self._any(value) if self._names else value
 
-    def job(self, job: Job) -> Job:
+    def job(self, job: Job, related: Related | None = None) -> Job:
         """Return a job with its arguments and errors as the page shows them."""
         fields = {name: getattr(job, name) for name in ("task", "arguments", "headers", "error", "errors")}
+        fields |= related(job) if related else {}
         shown = self._any(fields | {"parameters": parameters_of(self.app.tasks, job)} | self.in_list(job))
         return job._replace(arguments=shown["arguments"], error=shown["error"], errors=shown["errors"])
 
@@ -164,7 +184,7 @@ class Hiding:
             return _inside(value, lambda _, inner: self._any(inner))
         if _has_arguments(value):
             return self._job(value)
-        value = {name: inner for name, inner in value.items() if name != LEARNED}
+        value = {name: inner for name, inner in value.items() if name not in {LEARNED, RELATED}}
         # The arguments are not at hand, and any text that a handler made may have them.
         texts = _TEXTS if "attempts" in value and value.get("state") != "running" else _TEXTS[:-1]
         shown = _inside(value, lambda name, inner: _type_of(inner) if name in texts else self._any(inner))
@@ -182,6 +202,7 @@ class Hiding:
     def _job(self, job: dict[str, Any]) -> dict[str, Any]:
         secrets: set[str] = set()
         shown = {**job, "arguments": self._arguments(job, secrets)}
+        secrets.update(shown.pop(RELATED, ()))
         for name in _CONTENT:
             if name in job:
                 shown[name] = self._fields(job[name], secrets)
@@ -197,7 +218,7 @@ class Hiding:
                 shown["why"] = re.sub(r'".*"', HIDDEN, shown["why"])
         if not secrets:
             return shown
-        own = {*_OWN, "id"} if is_made(str(job.get("id"))) else _OWN  # a hidden 1 is a part of many ids
+        own = _OWN | {name for name in ("id", "parent") if is_made(str(job.get(name)))}  # a hidden 1 is in many ids
         clean = _cleaner(secrets)
         return {name: value if name in own else clean(value, name in _VALUES) for name, value in shown.items()}
 
@@ -220,7 +241,24 @@ class Hiding:
         def shown(name: str, inner: Any) -> Any:
             return self._hide(inner, secrets) if name.casefold() in self._names else self._fields(inner, secrets)
 
-        return _inside(value, shown)
+        found = _inside(value, shown)
+        if _is(value, dict) and _is(value.get("task"), str) and _is(found.get("args"), list):
+            found |= self._of_call(found, secrets)
+        return found
+
+    def _of_call(self, call: dict[str, Any], secrets: set[str]) -> dict[str, Any]:
+        """Return what replaces the arguments of a call within a value, such as a step of a Celery chain."""
+        args, task = call["args"], self.app.tasks.get(call["task"])
+        packed = {"encoded": HIDDEN} if "encoded" in call else {}
+        if task is None:
+            return packed | {"args": [HIDDEN] * len(args)}
+        names = [name.lstrip("*").casefold() for name in positional_names(task, len(args) + 1)]
+        width = 2 if len(names) > len(args) else 1  # the result of the previous step may come first
+        shown = [
+            each if self._names.isdisjoint(names[place : place + width]) else self._hide(each, secrets)
+            for place, each in enumerate(args)
+        ]
+        return packed | {"args": shown}
 
     def _hide(self, value: Any, secrets: set[str]) -> str:
         """Note the texts and numbers in a hidden value."""

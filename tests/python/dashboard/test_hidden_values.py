@@ -11,6 +11,7 @@ import leveret.dashboard
 import pytest
 from leveret._core import Envelope
 from leveret._tasks.publishing import connection_of
+from leveret.celery import Celery
 from support.dashboard_requests import ask
 from support.processes import leveret as run
 from support.processes import until
@@ -189,3 +190,68 @@ def test_ids_that_are_made_of_hidden_values_are_not_shown_with_other_jobs(app, t
     (children,) = (answer["children"] for answer in found.values() if "children" in answer)
     assert [child["id"] for child in children] == ["(hidden)", "second"]
     assert found["/data/job?id=second"]["parent"] == "connect-(hidden)"
+
+
+@pytest.mark.parametrize("end", ["result", "error", "wait"])
+@pytest.mark.parametrize("source", ["parent", "step", "sibling"])
+def test_a_value_that_is_hidden_in_one_job_is_hidden_in_its_relatives(app, tmp_path, source, end):
+    ids = []
+
+    @app.task(limit=leveret.at_most(1, per=3600, key="url"))
+    def fetch(url: str, _note: str) -> str:
+        ids.append(leveret.current_job().id)
+        if end == "error":
+            raise leveret.Reject(url)
+        return url if end == "result" else leveret.current_job().receive(url)
+
+    @app.task
+    def relay(text: str) -> list:
+        return [*leveret.current_job().start(text, [fetch.args(f"/?key={text}", "harmless")]).results()]
+
+    @app.task
+    def log_in(token: str) -> None: ...
+
+    @app.task
+    def connect(token: str, _text: str) -> list:  # noqa: ARG001
+        job = leveret.current_job()
+        job.step("token" if source == "step" else "other", str, SECRET)
+        children = [relay.options(id=f"relay-{SECRET}").args(SECRET), log_in.args(SECRET * (source == "sibling"))]
+        return [*job.start("both", children).results()]
+
+    job = connect.send(SECRET * (source == "parent"), SECRET)
+    app.worker().run_until_idle(60)
+    found = check_hidden(app, tmp_path, job.id, f"relay-{SECRET}", ids[0])
+    assert found[f"/data/job?{urlencode({'id': ids[0]})}"]["arguments"] == ["/?key=(hidden)", "harmless"]
+
+
+def test_a_child_beyond_the_relatives_that_are_read_hides_the_value_of_its_parent(app, tmp_path):
+    @app.task
+    def fetch(_url: str) -> None: ...
+
+    @app.task
+    def connect(token: str) -> None:
+        leveret.current_job().start("all", [fetch.options(id=f"child-{n}").args(token) for n in range(60)]).results()
+
+    connect.send(SECRET)
+    app.worker().run_until_idle(60)
+    check_hidden(app, tmp_path, "child-59")
+
+
+@pytest.mark.parametrize("how", ["sent by a task", "first of a chain", "later in a chain"])
+def test_celery_tasks_do_not_show_the_hidden_values_of_their_sender_or_their_chain(tmp_path, how):
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    with Celery("shop", broker=url, backend=url, set_as_current=False) as celery:
+        echo = celery.task(name="echo", shared=False)(lambda text: text)
+
+        @celery.task(shared=False)
+        def log_in(_user, token):
+            echo.apply_async([token], task_id="echo")
+            return token
+
+        {
+            "sent by a task": log_in.s("ann", SECRET),
+            "first of a chain": log_in.s("ann", SECRET) | echo.s(),
+            "later in a chain": echo.s("ann") | log_in.s(SECRET),
+        }[how].delay()
+        celery.leveret.worker().run_until_idle(60)
+        check_hidden(celery.leveret, tmp_path, "echo")
