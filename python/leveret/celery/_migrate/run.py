@@ -167,7 +167,7 @@ class _ToLeveret:
 def _read_queues(app: Any, own: str, *, is_back: bool) -> list[str]:
     """Return the queues that Leveret's workers read. Raises ValueError if the URL of its broker may be mistyped."""
     connection = connection_of(app.leveret)
-    path = file_of(connection.url)
+    path = file_of(connection.absolute_url())
     is_missing = path is not None and not path.exists()
     if is_back and is_missing:
         raise ValueError(f"cannot migrate from {path}: there is no such file; check the URL of Leveret's broker")
