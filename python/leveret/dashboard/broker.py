@@ -23,6 +23,9 @@ T = TypeVar("T")
 _AT_ONCE = 8
 """The most open requests, and the most open searches, so that threads do not pile up while no answer comes."""
 
+_WITH_RELATIVES = 6
+"""How many times as long a search may take if `hide` makes it read the relatives of its jobs."""
+
 _DEADLINE = 30.0
 _BATCH = 64 << 10
 _AWAY = ("connecting", "failed")
@@ -34,11 +37,12 @@ _SHORT = 0.5
 class Broker:
     """Asks the broker of an app. Any thread may use it."""
 
-    def __init__(self, app: App, patience: float = 5.0) -> None:
+    def __init__(self, app: App, patience: float = 5.0, *, reads_relatives: bool = False) -> None:
         """Make it. It connects at the first question, and a question may take `patience` seconds."""
         self.app = app
         self._connection = connection_of(app)
         self._patience = patience
+        self._for_searches = patience * (_WITH_RELATIVES if reads_relatives else 1)
         self._places = threading.BoundedSemaphore(_AT_ONCE)
         self._searches = threading.BoundedSemaphore(_AT_ONCE)
         self._threads: set[threading.Thread] = set()
@@ -54,7 +58,7 @@ class Broker:
 
     def search(self, question: Callable[[Client], T]) -> T:
         """Like `ask`, for a question about jobs. It may wait for a long replay, so it has a limit of its own."""
-        return self._ask(question, self._patience, self._searches)
+        return self._ask(question, self._for_searches, self._searches)
 
     def _ask(self, question: Callable[[Client], T], limit: float, places: threading.BoundedSemaphore) -> T:
         if self._state()[0] in _AWAY and not self.store_outage():

@@ -25,8 +25,6 @@ _PATIENCE = 1.0
 """Seconds after which a search that finds nothing ends."""
 _SLICE = 0.3
 """Seconds after which a search in arguments answers with what it has. The page then asks for more."""
-_FOR_RELATIVES = 30.0
-"""Seconds for reading the relatives of the jobs of a page."""
 _GROUPS = 20
 _LONG = 600.0
 """Seconds that counting millions of dead jobs may take."""
@@ -38,7 +36,7 @@ def jobs(broker: Broker, hiding: Hiding, query: dict[str, str]) -> dict[str, Any
     meant = filter_of(query, now_ms(), hiding)
     page = broker.search(lambda client: find_jobs(client, meant, _PAGE, after, _SLICE if meant.contains else _PATIENCE))
     related = hiding.related()
-    hidden = broker.ask(lambda _: {job.id: related(job) for job in page.jobs}, _FOR_RELATIVES) if hiding else {}
+    hidden = broker.search(lambda _: {job.id: related(job) for job in page.jobs}) if hiding else {}
     return {
         "jobs": [
             _row(job)

@@ -95,7 +95,7 @@ class Site:
 
     def _begin(self) -> None:
         """Create the parts that have locks and threads."""
-        self._broker = Broker(self._app)
+        self._broker = Broker(self._app, reads_relatives=bool(self._hiding))
         scrubber = Scrubber(self._broker, self._history)
         self._watch = Watch(self._broker, self._history, scrubber)
         self._data = Data(self._broker, self._watch, self._history, self._hiding)
