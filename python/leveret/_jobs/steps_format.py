@@ -23,6 +23,7 @@ src/gates/names.hpp lists the gates. That of a job's steps has these entries, wh
 | `woken NAME` | empty: an operator has ended this sleep |
 | `catches`, `undoes` | empty: the job catches its cancellation, and has begun its undo |
 | `passed NAME` | empty: such a job has got past this sleep, or past a wait for children: `NAME⇥wait N` |
+| `canceller` | `until`: for how long such a job leaves its descendants with permits to its canceller |
 | `before undo` | a number: how many steps it had stored by then |
 | `spared GROUP` | empty: it has started these children to undo something, so no cancellation reaches them |
 | `caught NAME` | empty: this call raises the job's cancellation |
@@ -60,6 +61,7 @@ CATCHES = "catches"
 UNDOES = "undoes"
 PASSED = "passed "
 BEFORE_UNDO = "before undo"
+CANCELLER = "canceller"
 SPARED = "spared "
 CAUGHT = "caught "
 WAIT = "\twait "
@@ -112,6 +114,8 @@ class Step(msgspec.Struct, omit_defaults=True):
     """The queue and the task of an only child, which saves reading the gate `sent`."""
     blocks: list[tuple[str, str]] = []
     """The timeouts of asyncio around the call: see leveret._workflows.replay.hidden_outcomes."""
+    beside: list[int] = []
+    """The tasks with timers next to the call: see leveret._workflows.asyncio_support.watchdogs."""
     within: dict[str, int] = {}
     """By the name of each `job.timeout` around the call: the milliseconds for which its run had been in that block."""
     is_in_branch: bool = False

@@ -268,7 +268,9 @@ class Steps:
         if (deadline := innermost.get()) is not None:
             own = (each for each in deadline.with_outer if each.step == inside_step.get())
             found["within"] = {each.name: max(0, now() - each.entered) for each in own}
-        return found | {"is_in_branch": True} if found and current_branch.get() else found
+        if found and current_branch.get():
+            found["is_in_branch"] = True
+        return found | {"beside": beside} if (beside := self.loop.sleepers_beside()) else found
 
     def put_step(self, kind: Kind, name: str, members: bytes) -> Step | None:
         """Do what `Journal.put_step` does, and add the timeouts around the caller."""

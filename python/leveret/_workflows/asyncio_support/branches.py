@@ -12,7 +12,17 @@ from leveret._workflows.replay.calls import Branch, Fork, current_branch, is_wit
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["adopt", "are_others_alive", "depth_of", "here", "is_raced", "left_behind", "make_task", "watched"]
+__all__ = [
+    "adopt",
+    "are_others_alive",
+    "branch_of",
+    "depth_of",
+    "here",
+    "is_raced",
+    "left_behind",
+    "make_task",
+    "watched",
+]
 
 _DEEPEST = 64
 """A task below so many others counts as part of its parent, so that a chain of tasks does not fill the memory."""
@@ -30,7 +40,7 @@ def here() -> Branch:
         task = None
     if task is None or task.get_loop() not in watched:
         return current_branch.get()
-    if (branch := _branch_of(task)) != current_branch.get():
+    if (branch := branch_of(task)) != current_branch.get():
         current_branch.set(branch)
     return branch
 
@@ -40,12 +50,13 @@ def depth_of(branch: Branch) -> int:
     return len(branch) if len(branch) < _DEEPEST else len(asyncio.all_tasks())
 
 
-def _branch_of(task: asyncio.Task[Any]) -> Branch:
+def branch_of(task: asyncio.Task[Any]) -> Branch:
+    """Return the branch of a task in a loop that is watched."""
     if (branch := _branches.get(task)) is not None:
         return branch
     if (branch := _branches.pop(task.get_loop(), None)) is None:  # by `asyncio.Task`, perhaps its parent too
         parent = gatherer_of(task)
-        branch = _below(current_branch.get() if parent is None else _branch_of(parent))
+        branch = _below(current_branch.get() if parent is None else branch_of(parent))
     if branch:
         branch[-1].is_early = True
     return _register(task, branch)

@@ -17,6 +17,7 @@ from leveret._workflows.asyncio_support.running_steps import INTERRUPTIONS, Runn
 from leveret._workflows.asyncio_support.timeout_scopes import run_scopes, scopes_around
 from leveret._workflows.asyncio_support.timeouts import Timeouts
 from leveret._workflows.asyncio_support.timers import timers_around
+from leveret._workflows.asyncio_support.watchdogs import Watchdogs, sleepers_beside
 from leveret._workflows.replay.calls import Call, inside_step
 from leveret._workflows.replay.deadlines import innermost
 from leveret._workflows.run import Mistake
@@ -35,11 +36,13 @@ class AsyncioSupport:
     """The branches and timeouts of one run. Plain calls come here too: a coroutine may wait for their thread."""
 
     postponing_timeouts = staticmethod(postponing_timeouts)
+    sleepers_beside = staticmethod(sleepers_beside)
 
     def __init__(self, replay: Replay) -> None:
         self.running = RunningSteps(replay)
         self._timeouts = Timeouts(replay)
         self._divergence = Divergence(replay, self._timeouts)
+        self._watchdogs = Watchdogs(replay, self._timeouts)
         self.blocks = self._divergence.blocks
         self._replay, self._run, self._journal = replay, replay.run, replay.journal
         self._failures, self._catch = replay.failures, replay.catch
@@ -67,6 +70,10 @@ class AsyncioSupport:
             function(*args)
 
     async def go_on_from_timeouts(self, call: Call) -> None:
+        if self._watchdogs.before(call) and (call.name or call.method == "end"):
+            if call.is_async:
+                await self.order.take(0)
+            await self.at_store(call, self._watchdogs.check, call)
         if self._divergence.is_due(call) and (call.name or call.method == "end"):
             if call.is_async:
                 await self.order.take(0)  # other branches meet their stored steps

@@ -7,7 +7,7 @@ import weakref
 from collections import deque
 from contextvars import ContextVar
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from leveret._workflows.asyncio_support.branches import here
 from leveret._workflows.replay.call_sites import Stack, site_of
@@ -18,7 +18,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from concurrent.futures import Future
 
-__all__ = ["Scope", "Scopes", "run_scopes", "scopes_around"]
+    from leveret._workflows.replay.calls import Branch
+
+__all__ = ["Alarm", "Scope", "Scopes", "run_scopes", "scopes_around"]
 
 run_scopes: ContextVar[Scopes | None] = ContextVar("leveret.scopes", default=None)
 """Set once the handler's task has made a timer or another task."""
@@ -79,6 +81,19 @@ class Scope:
             scopes.has_timed_out = True
 
 
+class Alarm(NamedTuple):
+    """A task has cancelled one that is not below it: see leveret._workflows.asyncio_support.watchdogs."""
+
+    function: int
+    by: Branch
+    around: Branch
+    """The nearest branch that has both tasks."""
+    since: int
+    """The tick at which that has made the first of them."""
+    at: int
+    had_no_time: bool
+
+
 class Scopes:
     """Those of a handler's task, and of the tasks below it."""
 
@@ -90,6 +105,15 @@ class Scopes:
         self.ended = deque[Scope](maxlen=_MOST_ENDED)
         self.newest: weakref.WeakKeyDictionary[object, dict[tuple[Stack, bool], Scope]] = weakref.WeakKeyDictionary()
         """By task and call site. A line may set a second timer inside its first."""
+        self.sleepers: dict[int, set[Branch]] = {}
+        """The unfinished tasks below the handler's that have set a timer outside steps, by `function_of`."""
+        self.alarms: set[Alarm] = set()
+
+    def add_alarm(self, alarm: Alarm) -> None:
+        """Record that a watchdog may have timed out."""
+        self.has_timed_out = True
+        if len(self.alarms) < _MOST_ENDED:
+            self.alarms.add(alarm)
 
 
 def scopes_around() -> list[Scope]:

@@ -16,12 +16,12 @@ from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from leveret._workflows.asyncio_support.branches import here, make_task, watched
+from leveret._workflows.asyncio_support.branches import branch_of, here, make_task, watched
 from leveret._workflows.asyncio_support.internals import EXPIRING
 from leveret._workflows.asyncio_support.postponing import postpone
-from leveret._workflows.asyncio_support.timeout_scopes import Scope, Scopes, run_scopes
-from leveret._workflows.replay.call_sites import stack_of
-from leveret._workflows.replay.calls import tick
+from leveret._workflows.asyncio_support.timeout_scopes import Alarm, Scope, Scopes, run_scopes
+from leveret._workflows.replay.call_sites import function_of, stack_of
+from leveret._workflows.replay.calls import inside_step, is_within, tick
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -129,9 +129,23 @@ class _Cancel:
             timer.scope.end()
         elif caller and inspect.iscoroutine(coroutine) and inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
             Scope(stack_of(caller)).end()  # a timeout with no time left needs no timer
+        if caller and here() and inside_step.get() is None:
+            _record_alarm(caller, task, timer.scope if timer else None)
         if self.then is not None:
             self.then()
         return True
+
+
+def _record_alarm(caller: asyncio.Task[Any], cancelled: asyncio.Task[Any], last: Scope | None) -> None:
+    """Record a cancellation if its caller may be a watchdog. `last` is the scope of the caller's last timer."""
+    mine, its, scopes = here(), branch_of(cancelled), run_scopes.get()
+    own = last if last is not None and last.branch == mine else None
+    if scopes is None or is_within(its, mine) or (own is not None and own.when > time.monotonic() + EARLY):
+        return
+    if function := function_of(stack_of(caller)):
+        depth = sum(one is other for one, other in zip(mine, its, strict=False))
+        since = min(each[depth].made for each in (mine, its) if len(each) > depth)
+        scopes.add_alarm(Alarm(function, mine, mine[:depth], since, tick(), own is None or own.has_no_time))
 
 
 def observe(task: Any) -> _Cancel:
@@ -157,6 +171,11 @@ def _open_scope(task: asyncio.Task[Any]) -> Scope | None:
         return None
     first = (newest := scopes.newest.setdefault(task, {})).get((scope.stack, False))
     newest[scope.stack, first is not None and first.is_open] = scope
+    if scope.branch and scope.step is None and (function := function_of(scope.stack)):
+        alive, branch = scopes.sleepers.setdefault(function, set()), scope.branch
+        if branch not in alive:
+            alive.add(branch)
+            task.add_done_callback(lambda _: alive.discard(branch))
     return scope
 
 
@@ -172,12 +191,12 @@ def _counted(callback: Any, args: tuple[Any, ...]) -> Timer:
     return timer
 
 
-def _register(loop: Any, timer: Timer, delay: float, set_timer: Callable[[], Any]) -> Any:
+def _register(loop: Any, timer: Timer, when: float, set_timer: Callable[[], Any]) -> Any:
     if task := _own_task(loop):  # one that a callback sets continues the timer of that callback
         last_timer.set(timer)
         timer.scope = timer.scope or _open_scope(task)
     handle = set_timer()
-    timer.when = time.monotonic() + delay
+    timer.when = when
     timer.handle = weakref.ref(handle) if type(handle).__weakrefoffset__ else lambda: handle
     if timer.scope is not None:
         timer.scope.handle, timer.scope.when = timer.handle, timer.when
@@ -197,12 +216,12 @@ def _call_soon(loop: Any, set_soon: Any, callback: Any, *args: Any, context: Any
     """Stand for `call_soon`, which a timeout of asyncio or anyio uses if its deadline has passed already."""
     owner = getattr(callback, "__self__", None) if context is None else None
     if type(owner).__name__ == "CancelScope" and _begins_too_late(owner, loop):
-        return _register(loop, Timer(), 0, partial(set_soon, callback, *args))
+        return _register(loop, Timer(), time.monotonic(), partial(set_soon, callback, *args))
     if not isinstance(owner, asyncio.Timeout):
         return set_soon(callback, *args, context=context)
     timer = _counted(callback, args)
     given = (callback, *args) if timer.owner is None else (timer.fire,)
-    return _register(loop, timer, 0, partial(set_soon, timer.on_due, *given))
+    return _register(loop, timer, time.monotonic(), partial(set_soon, timer.on_due, *given))
 
 
 def watch(loop: Any) -> bool:
@@ -223,13 +242,14 @@ def watch(loop: Any) -> bool:
     def call_at(when: float, callback: Any, *args: Any, **options: Any) -> Any:
         timer = _counted(callback, args) if getattr(callback, "__name__", "") in EXPIRING else Timer()
         given = (callback, *args) if timer.owner is None else (timer.fire,)
-        return _register(loop, timer, when - loop.time(), partial(set_at, when, timer.on_due, *given, **options))
+        due = time.monotonic() + (when - loop.time())  # in this order, or a pause would hide that it is due
+        return _register(loop, timer, due, partial(set_at, when, timer.on_due, *given, **options))
 
     def call_later(delay: float, callback: Any, *args: Any, **options: Any) -> Any:
         if isinstance(getattr(callback, "__self__", None), Timer):  # from `call_at`
             return set_later(delay, callback, *args, **options)
-        timer = Timer()
-        return _register(loop, timer, delay, partial(set_later, delay, timer.on_due, callback, *args, **options))
+        timer, due = Timer(), time.monotonic() + delay
+        return _register(loop, timer, due, partial(set_later, delay, timer.on_due, callback, *args, **options))
 
     loop.create_task, loop.call_at, loop.call_soon = create_task, call_at, partial(_call_soon, loop, loop.call_soon)
     if not isinstance(loop, asyncio.BaseEventLoop):  # whose `call_later` uses `call_at`

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     import asyncio
     from types import CodeType
 
-__all__ = ["ANY_SITE", "Stack", "may_be_same", "site_of", "stack_of"]
+__all__ = ["ANY_SITE", "Stack", "function_of", "may_be_same", "site_of", "stack_of"]
 
 ANY_SITE = "0 0 0"
 """The call site of a timeout whose start was not seen."""
@@ -29,6 +29,12 @@ def stack_of(task: asyncio.Task[Any]) -> Stack:
             found.append((code, frame.f_lineno))
         frame = None if frame is first else frame.f_back
     return tuple(found)
+
+
+def function_of(stack: Stack) -> int:
+    """Return a checksum of the name of the program's outermost coroutine. 0 if a task has none."""
+    names = (code.co_qualname for code, _ in reversed(stack) if "/anyio/" not in code.co_filename)
+    return zlib.crc32(next(names, "").encode())
 
 
 def site_of(stack: Stack) -> str:
