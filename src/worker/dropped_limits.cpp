@@ -15,12 +15,14 @@ constexpr std::chrono::minutes kLookForDroppedLimits{1};
 constexpr std::size_t kPermitsFreed = 1000;
 /// A rate has a gate for each key that was used within its span, most of them without jobs.
 constexpr std::size_t kUnusedGatesAtOnce = 100;
+constexpr std::size_t kRaisedGatesAtOnce = 200;
 
 bool is_rate(const std::string& gate) { return read_limit_name(gate).per.count() != 0; }
 
 }  // namespace
 
 void dropped_limits::follow() {
+  ++looks_;
   if (!stopped_) look([this] { events_.after(kLookForDroppedLimits, [this] { follow(); }); });
 }
 
@@ -54,8 +56,32 @@ void dropped_limits::warn_of_rate(const gate_info& gate) {
                name);
 }
 
+void dropped_limits::raise_numbers(const std::string& limit, const std::string& after,
+                                   const std::function<void()>& then) {
+  if (stopped_) return then();
+  const auto on_gates = [this, limit, then](const std::vector<gate_info>& found, const maybe_failure&) {
+    if (found.empty() || stopped_) return look_behind(behind_limit(limit), then);
+    const std::uint32_t most = limits_.most_of(limit);
+    gate_changes raised;
+    for (const gate_info& each : found) {
+      if (each.most >= most) continue;
+      raised.permit_changes.emplace_back(declare_limit{each.gate, most});
+      raised.permit_changes.emplace_back(plan_again{each.gate});
+    }
+    const auto go_on = [this, limit, last = found.back().gate, then](const auto&...) {
+      raise_numbers(limit, last, then);
+    };
+    raised.permit_changes.empty() ? go_on() : broker_.gates()->change_gates(std::move(raised), go_on);
+  };
+  broker_.gates()->read_gates({{}, {}, limit, after, kRaisedGatesAtOnce, 0, gate_choice::waiting}, on_gates);
+}
+
 // The limit may be another application's. Only the task of a job with its permit tells.
 void dropped_limits::check(const gate_info& gate, const std::function<void()>& then) {
+  // Ever more rarely: a limit may have many keys, and only workers with the former code set the former number again.
+  const bool is_power_of_two = (looks_ & (looks_ - 1)) == 0;
+  if (is_power_of_two && limits_.declares(gate.gate))
+    return raise_numbers(std::string(limit_of_gate(gate.gate)), {}, then);
   const bool may_hold_up =
       is_rate(gate.gate) ? named_.count(behind_limit(gate.gate)) == 0 : read_limit_name(gate.gate).until_end;
   if (!may_hold_up || limits_.declares(gate.gate)) return look_behind(behind_limit(gate.gate), then);

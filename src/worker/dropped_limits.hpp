@@ -1,8 +1,12 @@
 /// Lifts the limits with `until_end` that a deployment has removed. Any other limit is lifted when a job with its
 /// permit runs, but these jobs may be parked for years. So may those of a rate, but of them it only warns: this worker
-/// may be the older version, and would start them all at once. Used on the loop only.
+/// may be the older version, and would start them all at once.
+///
+/// It also applies the numbers that a deployment has raised, because no job may ask a used-up limit for a long time.
+/// Used on the loop only.
 #pragma once
 
+#include <cstdint>
 #include <functional>
 #include <set>
 #include <string>
@@ -29,6 +33,8 @@ class dropped_limits {
 
  private:
   void look_behind(const std::string& name, const std::function<void()>& then, std::size_t gates = 1);
+  /// For the keys of a declared limit at which jobs wait, behind the gate `after`.
+  void raise_numbers(const std::string& limit, const std::string& after, const std::function<void()>& then);
   void warn_of_rate(const gate_info& gate);
   void check(const gate_info& gate, const std::function<void()>& then);
 
@@ -40,6 +46,7 @@ class dropped_limits {
   const task_limits limits_;
   line_returner returner_{};
   std::set<std::string> named_;  // the rates of which it has warned, by `behind_limit`
+  std::uint64_t looks_ = 0;      // by `follow`
   bool stopped_ = false;
 };
 
