@@ -19,14 +19,17 @@ parts::gate_store& gates_of(transport& t, const char* doing) {
   throw unsupported(keeps_no_gates(t.where_broker(), doing).text);
 }
 
-/// Every change of gates may be repeated. A step whose result cannot be kept would have to run again.
-template <class Call>
-auto through_outage(client::clock::time_point deadline, const Call& call) {
+/// Every change of gates may be repeated.
+template <class State, class GivesUp>
+gate_answer change_through_outage(State& s, const gate_changes& changes, const GivesUp& gives_up) {
+  const client::clock::time_point deadline = s.publish_deadline();
   for (;;) {
     try {
-      return call();
+      return s.template wait_for<gate_answer>([&](transport& t, const auto& then) {
+        gates_of(t, "keep steps, children or messages for a job").change_gates(changes, then);
+      });
     } catch (const broker_unavailable&) {
-      if (client::clock::now() >= deadline) throw;
+      if (client::clock::now() >= deadline || gives_up()) throw;
     }
     std::this_thread::sleep_for(std::chrono::milliseconds(100));
   }
@@ -35,11 +38,8 @@ auto through_outage(client::clock::time_point deadline, const Call& call) {
 }  // namespace
 
 gate_answer client::change_gates(const gate_changes& changes) {
-  return through_outage(state_->publish_deadline(), [&] {
-    return state_->wait_for<gate_answer>([&](transport& t, const auto& then) {
-      gates_of(t, "keep steps, children or messages for a job").change_gates(changes, then);
-    });
-  });
+  // A refused password may be accepted again, and a step whose result is not stored would have to run again.
+  return change_through_outage(*state_, changes, [] { return false; });
 }
 
 std::vector<gate_info> client::read_gates(const gate_query& query) {
@@ -63,9 +63,10 @@ void client::tell(const std::string& job_id, const std::string& name, std::strin
   gate_changes changes;
   changes.kept.push_back({told_gate(job_id), job_id});
   gate_entry& entry = changes.entries.emplace_back(gate_entry{told_gate(job_id), name + '\n' + time, std::move(value)});
+  const auto is_locked_out = [this] { return state_->broker->how_it_is().is_password_refused; };
   // Another value goes behind the earlier ones. The job takes it if those do not have the type that it asks for.
   for (;;) {
-    const std::optional<std::string> earlier = change_gates(changes).earlier.at(0);
+    const std::optional<std::string> earlier = change_through_outage(*state_, changes, is_locked_out).earlier.at(0);
     if (!earlier || *earlier == entry.value) break;
     entry.key.append(" ").append(std::to_string(wall_clock_now()));
   }
