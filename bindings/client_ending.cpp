@@ -149,6 +149,12 @@ void init_ending(nb::module_& m, nb::class_<client_handle>& client) {
             return without_gil(self, [&](core::client& c) { return whole.step(c, is_complete); });
           },
           nb::arg("whole"), nb::arg("is_complete"), "Takes one step. Returns false if none was left.")
+      .def(
+          "add_children",
+          [](const client_handle& self, const texts& parents, core::canceller& to) {
+            without_gil(self, [&](core::client& c) { to.add_children_of(c, parents); });
+          },
+          nb::arg("parents"), nb::arg("to"), "Adds the children of jobs to a cancellation.")
       .def("cancel_children", blocking(&core::client::cancel_children), nb::arg("parents"),
            nb::arg("terminate") = false, "Cancels the children of jobs, and theirs.")
       .def(

@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 from leveret._tasks.current_job import current_job
-from leveret._workflows.children.descendants import await_descendants, cancel_unless_spared
+from leveret._workflows.children.descendants import await_canceller, await_descendants, cancel_unless_spared
 from leveret._workflows.replay.catching import pending_end
 
 if TYPE_CHECKING:
@@ -35,6 +35,8 @@ def _prepare_undo(steps: Steps) -> None:
     run = steps.run
     with steps.parking(), steps.recording_outage():
         if steps.catch.prepare():
+            if steps.catch.state == "cancelled":
+                await_canceller(run, steps.journal)
             cancel_unless_spared(run.client, run.id, run.gate)  # the canceller may not have come that far
             await_descendants(run, {run.id: run.first_since})
             steps.catch.begin_undo()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from leveret import _core
 from leveret._base.clock import now
 from leveret._base.job_ids import is_made
-from leveret._jobs.steps_format import SPARED, entries
+from leveret._jobs.steps_format import CANCELLER, SPARED, Step, entries
 from leveret._workflows.children.ends import each_child
 
 if TYPE_CHECKING:
@@ -15,10 +15,12 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
     from leveret._structs import Gate
+    from leveret._workflows.journal.journal import Journal
     from leveret._workflows.run import Run
 
 __all__ = [
     "ancestors",
+    "await_canceller",
     "await_descendants",
     "cancel_unless_spared",
     "cancelled_children",
@@ -30,6 +32,8 @@ __all__ = [
 _CANCELLED = b'"state":"cancelled"'
 _PAGE = 1000
 """Jobs whose gates are read in one request."""
+_CANCELLER_TIME = 60_000
+"""Milliseconds after which a job assumes that its canceller was stopped."""
 _POLL_INTERVAL = 3_600_000
 """Milliseconds after which a job looks for its descendants again, even if no gate lets it out."""
 
@@ -68,6 +72,20 @@ def await_descendants(run: Run, jobs: Mapping[str, int]) -> None:
     """Raise `Waiting` while jobs below cancelled ones go on, because the handler may undo their work."""
     for _, group in unfinished_groups(run.client, jobs):
         raise run.waiting("for its cancelled children", now() + _POLL_INTERVAL, group.name, group.children)
+
+
+def await_canceller(run: Run, journal: Journal) -> None:
+    """Cancel a job's descendants without permits, and raise `Waiting` while its canceller may still end the others.
+
+    Only the canceller knows whether their permits would start further jobs that it is about to cancel.
+    """
+    family = _core.Canceller(terminate=False, is_single=False)
+    run.client.add_children([run.id], to=family)
+    while run.client.cancel_further(family, is_complete=False):
+        pass
+    if family.unfinished() and (until := journal.put(CANCELLER, Step(until=now() + _CANCELLER_TIME)).until) > now():
+        for _, group in unfinished_groups(run.client, {run.id: run.first_since}):
+            raise run.waiting("for its cancelled children", until, group.name, group.children)
 
 
 def ancestors(client: Client, jobs: Sequence[str]) -> dict[str, set[str]]:
