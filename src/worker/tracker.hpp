@@ -20,6 +20,7 @@
 #include "worker/job_starts.hpp"
 #include "worker/limited_jobs.hpp"
 #include "worker/lost_deliveries.hpp"
+#include "worker/paused_cancellations.hpp"
 #include "worker/quarantine.hpp"
 #include "worker/recent_ids.hpp"
 #include "worker/repeated_requests.hpp"
@@ -54,6 +55,9 @@ class tracker {
   [[nodiscard]] batch_collector& batches() noexcept { return batches_; }
   /// Some worker holds a rate.
   void hear_of_hold(const rate_hold& hold) { limited_.hear_of_hold(hold); }
+  void hear_of_cancellation(const std::string& job) {
+    if (first_delivery_) paused_cancellations_.hear_of(job);
+  }
   /// As job_control::has_steps. Call it before the job's work ends.
   void note_steps(const std::string& message_id, job_steps steps);
   /// Called on the loop when a burst's queues are empty and nothing runs. Then call stop().
@@ -124,6 +128,7 @@ class tracker {
   lost_deliveries lost_;
   quarantine quarantine_;
   burst_end burst_;
+  paused_cancellations paused_cancellations_{c_, queues_};
   line_reader reader_;
   recent_ids settled_ids_;
   bool tasks_asked_ = false;  ///< recently
