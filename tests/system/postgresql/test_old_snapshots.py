@@ -11,6 +11,7 @@ DUMP = "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT 1"
 WRITER = "SELECT pg_current_xact_id()"
 CLEAN = "SELECT v1_clean(1e9::bigint, true)"
 GLANCE = f"SELECT has_ready FROM v1_glance('{QUEUE}')"
+STATS = f"SELECT ready = 1 FROM v1_stats('{QUEUE}', 10)"
 EXPIRING = [
     ("receipt", "", "0, n, ''"),
     ("receipt", "", "t, n, ''"),
@@ -66,13 +67,14 @@ def test_deleted_rows_are_not_read_again(site, holder):
     site.sql("UPDATE cleaning SET time = now_ms() - 4000, queues_at = 0")
     assert entries_read(site, CLEAN) < 200
     assert entries_read(site, GLANCE) < 200
+    assert entries_read(site, STATS) < 200
 
 
 def test_a_glance_sees_old_new_and_late_messages(site):
     def answers():
-        before = site.sql(GLANCE)
+        before = site.sql(GLANCE) + site.sql(STATS)
         clean(site)
-        return {each for (each,) in before + site.sql(GLANCE)}
+        return {each for (each,) in before + site.sql(GLANCE) + site.sql(STATS)}
 
     late = site.connect()
     late.execute(f"{READY} abs(1) n")

@@ -34,6 +34,10 @@ constexpr migration kMigrations[] = {
         "places of cleaning",
 #include "transports/postgresql/sql/migrations/003_places_of_cleaning.sql"
     },
+    {
+        "shorter sends",
+#include "transports/postgresql/sql/migrations/004_shorter_sends.sql"
+    },
 };
 constexpr const char* kSqlFiles[] = {
 #include "transports/postgresql/sql/waking.sql"

@@ -36,7 +36,11 @@ DECLARE
   now bigint := now_ms();
   subscribed jsonb := (SELECT jsonb_object_agg(c.name, c.consumers) FROM consumers_of(nullif(wanted, '')) c);
   leases jsonb := (SELECT jsonb_object_agg(l.queue, l.count) FROM (SELECT queue, count(*) FROM leased GROUP BY queue) l);
+  heads jsonb;
 BEGIN
+  -- As in v1_glance. Null: any row may be there.
+  SELECT coalesce((next_places(c)).places, '{}') INTO heads FROM cleaning c
+  WHERE places_seen IS NOT NULL AND swept_on = server_id() AND time > now - 60000;
   RETURN QUERY
   SELECT q, waiting.messages + gated.overdue, waiting.jobs + gated.overdue,
          (SELECT count(*) FROM (SELECT FROM delayed WHERE queue = q AND NOT parked LIMIT most) counted),
@@ -46,7 +50,8 @@ BEGIN
          coalesce(subscribed -> q, '0')::bigint
   FROM queue_names(wanted) q, LATERAL (
     SELECT count(*) AS messages, coalesce(sum(jobs), 0)::bigint AS jobs
-    FROM (SELECT jobs FROM ready WHERE queue = q ORDER BY seq DESC LIMIT most) counted) waiting, LATERAL (
+    FROM (SELECT jobs FROM ready WHERE queue = q AND seq >= CASE WHEN heads IS NULL THEN 0 ELSE (heads -> q)::bigint END
+          ORDER BY seq DESC LIMIT most) counted) waiting, LATERAL (
     SELECT count(*) AS messages, count(*) FILTER (WHERE due <= now) AS overdue
     FROM (SELECT due FROM delayed WHERE queue = q AND parked ORDER BY queue DESC, msg DESC LIMIT most) counted) gated
   ORDER BY q COLLATE "C";

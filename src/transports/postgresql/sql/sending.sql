@@ -180,7 +180,10 @@ DECLARE
   one v1_message := messages[1];
   nothing text;
 BEGIN
-  nothing := expect(database = database_id());
+  -- The short way has no use for this check, unless workers need a fact of the sender to find the queue.
+  IF strpos(one.queue, '.') > 0 THEN
+    nothing := expect(database = database_id());
+  END IF;
   nothing := commit_durably();
   INSERT INTO receipt VALUES (my_expires, my_token, '');
   -- The short way for the usual send.
@@ -192,6 +195,7 @@ BEGIN
       RETURN '';
     END IF;
   END IF;
+  nothing := expect(database = database_id());
   -- The sender may have declared a queue long ago: see clean_queues.
   PERFORM announce(m.queue) FROM unnest(messages) m
   WHERE NOT EXISTS (SELECT FROM queue q WHERE q.name = m.queue AND q.idle_since IS NULL OFFSET 0);

@@ -34,17 +34,26 @@ END $$;
 -- (2 bits; 3 if all follow), and a hash of each followed queue (12 bits).
 CREATE OR REPLACE FUNCTION wake_queue(queue text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-  last bigint := (SELECT last_value FROM last_notify);
-  began bigint := last >> 38;
-  plain bigint := last >> 36 & 3;
-  followed bigint := last & 68719476735;
-  age bigint := (now_ms() - began) & 8388607;
+  last bigint;
+  began bigint;
+  plain bigint;
+  followed bigint;
+  age bigint;
   main text := queue;
   hash bigint;
 BEGIN
   IF strpos(queue, '.') > 0 THEN  -- spares most sends a regular expression
     main := main_queue(queue);
   END IF;
+  SELECT last_value INTO last FROM last_notify;
+  began := last >> 38;
+  age := (now_ms() - began) & 8388607;
+  -- The short way under steady load.
+  IF age < 20 AND last & 4095 = greatest(hashtext(main || began::text) & 4095, 1) THEN
+    RETURN;
+  END IF;
+  plain := last >> 36 & 3;
+  followed := last & 68719476735;
   IF age >= 20 THEN
     began := (began + age) & 8388607;
     plain := CASE WHEN age < 40 AND followed <> 0 THEN 2 ELSE 0 END;
