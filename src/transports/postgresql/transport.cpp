@@ -129,6 +129,7 @@ class postgresql_transport final : public database_transport, parts::transaction
     results_.note_activity();
     publisher_.publish(std::move(messages), deadline, std::move(then));
   }
+  void lend_thread(const std::function<void()>& hand_over) override { driver_.lend_thread(hand_over, publisher_); }
   [[nodiscard]] publish_query query_to_publish(std::vector<message> messages) override {
     results_.note_activity();
     publication all;

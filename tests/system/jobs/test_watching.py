@@ -145,7 +145,7 @@ def test_a_thousand_watchers_make_at_most_twenty_queries_a_second_and_outlast_an
         watchers = [job.watch_async() for job in jobs]
         assert {update.state for update in await asyncio.gather(*map(anext, watchers))} == {"queued"}
         began, before = time.monotonic(), len(server.log())
-        await asyncio.to_thread(until, lambda: server.log()[before:].count("v1_find_message") > 6, "some rounds")
+        await asyncio.to_thread(until, lambda: server.log()[before:].count(".v1_find_message") > 6, "some rounds")
         queries = len(re.findall(r"LOG: +(?:execute|statement)", server.log()[before:]))
         assert 6 < queries <= 20 * (time.monotonic() - began)
         server.restart()

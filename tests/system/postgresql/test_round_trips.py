@@ -254,7 +254,7 @@ def test_other_steps_go_on_while_one_waits_for_a_lock(site, app):
 def test_steps_that_are_cut_in_a_shared_round_trip_are_stored_once(site, pooler, pooled, cut):
     with ProxyProcess(pooler if pooled else site.server.port) as proxy, make_app(site.url(proxy.port)) as app:
         proxy.tell("delay 0.005 1")
-        proxy.tell(f"cut-at {cut} 3 synchronous_commit")
+        proxy.tell(f"cut-at {cut} 3 v1_receipt(")
         with ThreadPoolExecutor(THREADS) as pool:
             check_steps(start_threads(pool, app))
         assert proxy.tell("cut-size") > 0

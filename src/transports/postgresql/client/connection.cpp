@@ -57,6 +57,16 @@ bool ends_connection(std::string_view state, bool is_read_only) {
   return state.empty() || state.substr(0, 2) == "08" || state.substr(0, 3) == "57P" || is_former_primary;
 }
 
+/// Waits up to `kAskEvery`, also on a thread of the program that gets signals.
+bool is_ready_soon(pollfd& watched) {
+  const auto until = std::chrono::steady_clock::now() + kAskEvery;
+  for (auto left = kAskEvery; left.count() > 0;) {
+    if (::poll(&watched, 1, static_cast<int>(left.count())) > 0) return true;
+    left = std::chrono::ceil<std::chrono::milliseconds>(until - std::chrono::steady_clock::now());
+  }
+  return false;
+}
+
 }  // namespace
 
 connection::connection(const address& to, patience wait) : patience_(std::move(wait)) {
@@ -93,11 +103,15 @@ void connection::lose() const {
   throw connection_lost(last_error(conn_));
 }
 
-rows connection::query(const std::string& sql, const std::vector<argument>& arguments) {
+rows connection::query(const std::string& sql, const std::vector<argument>& arguments, const std::string& name) {
   std::vector<std::string_view> values;
   values.reserve(arguments.size());
-  for (const argument& each : arguments) values.push_back(each.bytes());
-  return answer(send(sql, values, 1));
+  for (const argument& each : arguments) {
+    if (each.bytes().size() > INT32_MAX / 2) throw sql_error("54000", "a statement may have at most 1 GiB");
+    values.push_back(each.bytes());
+  }
+  if (name.empty() || prepared_.count(name) != 0) return answer(send(sql, values, 1, name));
+  return pipeline({{sql, values, name}}).front().get().value_or(rows());
 }
 
 rows connection::query_text(const std::string& sql, const std::vector<std::string>& arguments) {
@@ -106,28 +120,42 @@ rows connection::query_text(const std::string& sql, const std::vector<std::strin
 
 rows connection::script(const std::string& sql) { return answer(pq().send_query(conn_, sql.c_str())); }
 
-int connection::send(const std::string& sql, const std::vector<std::string_view>& values, int format) {
+int connection::send(const std::string& sql, const std::vector<std::string_view>& values, int format,
+                     const std::string& name) {
   std::vector<const char*> starts;
   std::vector<int> lengths;
   for (const std::string_view value : values) {
-    if (value.size() > INT32_MAX / 2) throw sql_error("54000", "a statement may have at most 1 GiB");
     starts.push_back(value.data());  // NOLINT(bugprone-suspicious-stringview-data-usage): texts are whole strings
     lengths.push_back(static_cast<int>(value.size()));
   }
   const std::vector<int> formats(values.size(), format);
-  return pq().send_query_params(conn_, sql.c_str(), static_cast<int>(values.size()), nullptr, starts.data(),
-                                lengths.data(), formats.data(), format);
+  const int count = static_cast<int>(values.size());
+  if (!name.empty()) {
+    return pq().send_query_prepared(conn_, name.c_str(), count, starts.data(), lengths.data(), formats.data(), format);
+  }
+  return pq().send_query_params(conn_, sql.c_str(), count, nullptr, starts.data(), lengths.data(), formats.data(),
+                                format);
 }
 
 std::vector<sql_outcome> connection::pipeline(const std::vector<piped>& all) {
   if (pq().enter_pipeline(conn_) == 0) lose();
+  std::vector<bool> is_new;
+  is_new.reserve(all.size());
   for (const piped& each : all) {
-    if (send(each.sql, each.values, 1) == 0) lose();
+    is_new.push_back(!each.name.empty() && prepared_.insert(each.name).second);
+    if (is_new.back() && pq().send_prepare(conn_, each.name.c_str(), each.sql.c_str(), 0, nullptr) == 0) lose();
+    if (send(each.sql, each.values, 1, each.name) == 0) lose();
   }
   if (pq().sync_pipeline(conn_) == 0) lose();
   flush();
   std::vector<sql_outcome> outcomes(all.size());
-  for (sql_outcome& each : outcomes) each = read_outcome();
+  for (std::size_t i = 0; i < all.size(); ++i) {
+    const sql_outcome preparing = is_new[i] ? read_outcome() : sql_outcome();
+    outcomes[i] = read_outcome();
+    if (!is_new[i] || preparing.found) continue;
+    prepared_.erase(all[i].name);
+    outcomes[i] = preparing;
+  }
   for (sql_outcome commit = read_outcome(); commit.refused; commit = read_outcome()) outcomes.back() = commit;
   if (pq().exit_pipeline(conn_) == 0) lose();
   return outcomes;
@@ -177,7 +205,7 @@ sql_outcome connection::read_outcome() {
 void connection::await(short events) {
   pollfd watched{socket_, events, 0};
   auto awake = std::chrono::system_clock::now();
-  for (auto waited = kAskEvery; ::poll(&watched, 1, static_cast<int>(kAskEvery.count())) <= 0; waited += kAskEvery) {
+  for (auto waited = kAskEvery; !is_ready_soon(watched); waited += kAskEvery) {
     if (!patience_.go_on()) throw connection_lost("it did not answer in time");
     // The rest of a large TLS record waits in OpenSSL, where poll does not see it.
     if (pq().consume_input(conn_) == 0) lose();

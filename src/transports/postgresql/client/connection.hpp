@@ -1,5 +1,5 @@
 /// One connection to a server. Its calls block, but never for long without asking the caller whether to go on. One
-/// thread. Statements are unnamed and each is its own transaction, so they work through a pooler.
+/// thread. Each statement is its own transaction. Without a name, it works through any pooler.
 #pragma once
 
 #include <chrono>
@@ -7,6 +7,7 @@
 #include <optional>
 #include <stdexcept>
 #include <string>
+#include <unordered_set>
 #include <utility>
 #include <vector>
 
@@ -34,6 +35,10 @@ class sql_error : public std::runtime_error {
   /// The schema, or a function, type or table in it, does not exist.
   [[nodiscard]] bool is_missing() const {
     return state_ == "3F000" || state_ == "42883" || state_ == "42704" || state_ == "42P01";
+  }
+  /// The name of a prepared statement is unknown or taken, its columns have changed, or its types were dropped.
+  [[nodiscard]] bool may_be_of_preparing() const {
+    return state_ == "26000" || state_ == "42P05" || state_ == "0A000" || state_ == "XX000";
   }
 
  private:
@@ -73,8 +78,9 @@ class connection {
   connection(const connection&) = delete;
   connection& operator=(const connection&) = delete;
 
-  /// Runs one statement. Throws sql_error or connection_lost, like the next two.
-  rows query(const std::string& sql, const std::vector<argument>& arguments);
+  /// Runs one statement. Throws sql_error or connection_lost, like the next two. With a `name`, which needs libpq 14,
+  /// the first call also prepares the statement, in the same round trip.
+  rows query(const std::string& sql, const std::vector<argument>& arguments, const std::string& name = {});
   /// The same with text in place of binary values.
   rows query_text(const std::string& sql, const std::vector<std::string>& arguments);
   /// Runs several statements in one transaction, and returns the text of the last one's rows.
@@ -83,6 +89,7 @@ class connection {
   struct piped {
     std::string sql;
     std::vector<std::string_view> values = {};  ///< binary
+    std::string name = {};                      ///< as for `query`
   };
   /// Runs statements in one round trip. An error skips the rest. Needs libpq 14. Throws connection_lost.
   std::vector<sql_outcome> pipeline(const std::vector<piped>& all);
@@ -99,7 +106,8 @@ class connection {
   [[nodiscard]] int server_version() const { return pq().server_version(conn_); }
 
  private:
-  int send(const std::string& sql, const std::vector<std::string_view>& values, int format);
+  int send(const std::string& sql, const std::vector<std::string_view>& values, int format,
+           const std::string& name = {});
   rows answer(int was_sent);
   void flush();
   sql_outcome read_outcome();
@@ -109,6 +117,7 @@ class connection {
   patience patience_;
   pg_conn* conn_ = nullptr;
   int socket_ = -1;
+  std::unordered_set<std::string> prepared_;
   bool is_read_only_ = false;  // by a setting of the role
 };
 

@@ -84,6 +84,8 @@ libpq load() {
   find(all.set_notice_processor, "PQsetNoticeProcessor");
   find(all.send_query, "PQsendQuery");
   find(all.send_query_params, "PQsendQueryParams");
+  find(all.send_prepare, "PQsendPrepare");
+  find(all.send_query_prepared, "PQsendQueryPrepared");
   find(all.flush, "PQflush");
   find(all.consume_input, "PQconsumeInput");
   find(all.is_busy, "PQisBusy");

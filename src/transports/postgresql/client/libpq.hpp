@@ -48,6 +48,9 @@ struct libpq {
   int (*send_query)(pg_conn*, const char* text);
   int (*send_query_params)(pg_conn*, const char* text, int count, const unsigned* types, const char* const* values,
                            const int* lengths, const int* formats, int result_format);
+  int (*send_prepare)(pg_conn*, const char* name, const char* text, int count, const unsigned* types);
+  int (*send_query_prepared)(pg_conn*, const char* name, int count, const char* const* values, const int* lengths,
+                             const int* formats, int result_format);
   int (*flush)(pg_conn*);
   int (*consume_input)(pg_conn*);
   int (*is_busy)(pg_conn*);

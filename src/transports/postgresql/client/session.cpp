@@ -1,6 +1,7 @@
 #include "transports/postgresql/client/session.hpp"
 
 #include <chrono>
+#include <functional>
 #include <utility>
 
 #include "message/ids.hpp"
@@ -23,6 +24,8 @@ constexpr const char* kOpenSetup =
     "AND classid = hashtext('leveret')::oid AND objid = hashtext($1)::oid AND datname = current_database() "
     "AND state = 'idle in transaction'";
 constexpr const char* kProcess = "pid || ' ' || date_part('epoch', backend_start)";
+
+std::string news_channel(const address& at) { return at.schema.substr(0, 58) + " news"; }
 
 unix_ms steady_ms() { return std::chrono::steady_clock::now().time_since_epoch() / std::chrono::milliseconds(1); }
 
@@ -49,6 +52,7 @@ session::session(const address& to, std::int64_t id, patience wait, bool is_hurr
     if (!to.role.empty() && !is_direct()) sets_role_ = "SET LOCAL ROLE " + to.role + "; ";
     sets_isolation_ = about.first().text(1) != "read committed";
     greet(usual_silence);
+    prepares_ = is_direct() && pq().enter_pipeline != nullptr;
     connection_.allow_silence(usual_silence);
   } catch (const sql_error& e) {
     const failure why = explain(e, "use the queues", to_);
@@ -110,12 +114,26 @@ rows session::call_once(const char* function, const std::vector<argument>& argum
   expect_bytes(bytes);
   const std::string from = from_clause(function, arguments.size());
   const std::string sql = condition.empty() ? "SELECT *" + from : "SELECT" + from + " WHERE " + condition;
-  if (!sets_isolation_ && sets_role_.empty()) return connection_.query(sql, arguments);
+  try {
+    return transact(sql, arguments, condition.empty() ? name_of(function, sql) : std::string());
+  } catch (const sql_error& e) {
+    if (!stops_preparing(e)) throw;
+  }
+  return transact(sql, arguments, {});
+}
+
+// If a pooler mixes sessions after all, a name of another client stands for the same statement.
+std::string session::name_of(const char* function, const std::string& sql) const {
+  return prepares_ ? function + ('(' + std::to_string(std::hash<std::string>{}(sql)) + ')') : std::string();
+}
+
+rows session::transact(const std::string& sql, const std::vector<argument>& arguments, const std::string& name) {
+  if (!sets_isolation_ && sets_role_.empty()) return connection_.query(sql, arguments, name);
   try {
     // The functions need a new snapshot for each query.
     connection_.script("BEGIN ISOLATION LEVEL READ COMMITTED; " + sets_role_ +
                        "SET LOCAL idle_in_transaction_session_timeout = '10s'");
-    rows found = connection_.query(sql, arguments);
+    rows found = connection_.query(sql, arguments, name);
     connection_.script("COMMIT");
     return found;
   } catch (const sql_error&) {
@@ -191,8 +209,15 @@ void session::check_server() {
 
 void session::listen() {
   if (listens_ || !is_direct()) return;
-  connection_.script("LISTEN \"" + to_.schema + "\"; LISTEN \"" + to_.schema.substr(0, 58) + " news\"");
+  connection_.script("LISTEN \"" + to_.schema + "\"; LISTEN \"" + news_channel(to_) + '"');
   listens_ = true;
+}
+
+// As wake_about of waking.sql, which senders may not call. Its commit needs a lock that another one keeps while it
+// waits for a replica.
+void session::notify(const char* text) {
+  run_if_allowed(connection_, "SET LOCAL lock_timeout = 50; SELECT pg_notify('" + news_channel(to_) + "', '" + text +
+                                  "') WHERE pg_notification_queue_usage() < 0.5");
 }
 
 // A process does not notice that its client has gone if it waits for a replica, or if only our side of the connection

@@ -7,6 +7,7 @@
 #include <optional>
 #include <string>
 #include <unordered_set>
+#include <utility>
 #include <vector>
 
 #include "base/wall_clock.hpp"
@@ -62,6 +63,9 @@ class session {
   void check_server();
   /// Asks for notifications of new messages. None come through a pooler.
   void listen();
+  [[nodiscard]] bool listens() const noexcept { return listens_; }
+  /// Sends a notification to all that listen, if the server has room for it. `text` has no quotes.
+  void notify(const char* text);
   /// Ends the server's process of an earlier session, if it still runs: see `process`.
   void end_process(const std::string& earlier);
 
@@ -81,6 +85,11 @@ class session {
  private:
   [[nodiscard]] std::string from_clause(const char* function, std::size_t arguments) const;
   rows call_once(const char* function, const std::vector<argument>& arguments, const std::string& condition = {});
+  rows transact(const std::string& sql, const std::vector<argument>& arguments, const std::string& name);
+  /// The name under which `sql` is prepared, or an empty one.
+  [[nodiscard]] std::string name_of(const char* function, const std::string& sql) const;
+  /// Returns whether the statement should be repeated, now without a name.
+  bool stops_preparing(const sql_error& e) { return e.may_be_of_preparing() && std::exchange(prepares_, false); }
   // session_pipeline.cpp
   sql_outcome call_alone(const statement& one);
   void pipe_rest(const std::vector<const statement*>& all, bool defers_flush, std::vector<sql_outcome>& outcomes);
@@ -95,6 +104,7 @@ class session {
   std::string sets_role_;  // the SQL for each transaction, or empty
   bool sets_isolation_ = false;
   bool may_set_up_ = true;  // until the server has refused it
+  bool prepares_ = false;
   bool listens_ = false;
   bool counts_costs_ = false;
   bool orders_keys_ = false;

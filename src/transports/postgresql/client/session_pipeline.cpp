@@ -81,6 +81,7 @@ void session::pipe_rest(const std::vector<const statement*>& all, bool defers_fl
                                  : "SELECT *";
     places.push_back({queries.size(), queries.size() + (is_explicit ? 1 : 0)});
     queries.push_back({head + from_clause(one.function, one.arguments.size())});
+    queries.back().name = name_of(one.function, queries.back().sql);
     for (const argument& each : one.arguments) queries.back().values.push_back(each.bytes());
     if (is_explicit) queries.push_back({"COMMIT"});
   }
@@ -94,7 +95,8 @@ void session::pipe_rest(const std::vector<const statement*>& all, bool defers_fl
     if (refused && at.last != at.call) connection_.script("ROLLBACK");
     const statement& one = *all[outcomes.size()];
     const bool may_lack = refused && (refused->is_missing() || (one.is_newer && refused->is_denied()));
-    outcomes.push_back(may_lack ? call_alone(one) : sql_outcome{std::move(answers[at.call].found), refused});
+    const bool repeats = may_lack || (refused && stops_preparing(*refused));
+    outcomes.push_back(repeats ? call_alone(one) : sql_outcome{std::move(answers[at.call].found), refused});
     if (refused) return;
   }
 }

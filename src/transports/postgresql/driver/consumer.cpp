@@ -27,9 +27,6 @@ constexpr milliseconds kFactsAreRead{700};
 constexpr milliseconds kLookOften{20};
 constexpr milliseconds kLookOftenFor{200};
 constexpr milliseconds kLookSoonest{2};
-/// A round costs the server as much as several sends. So while jobs without results pour in, the next look waits a
-/// millisecond for each message that the last round took, up to this.
-constexpr milliseconds kGatherAtMost{10};
 /// Each beat looks for dead owners and for messages that were missed. So the more owners there are, the rarer it can
 /// be.
 constexpr milliseconds kBeatForEachOwner{500};
@@ -108,6 +105,8 @@ void consumer::hear(const std::string& text) {
     std::from_chars(text.data() + kFact.size(), text.data() + text.size(), last_fact_);
   } else if (text.rfind("!cancelled ", 0) == 0) {
     has_cancellations_ = true;
+  } else if (text == kCallerWaits) {
+    gathering_.hurry(driver_.now());
   } else if (text == "!owner") {  // it may have kept the time, or have been woken last
     beat_at_ = std::min(beat_at_, driver_.now() + kLookOften);
   } else {
@@ -118,6 +117,7 @@ void consumer::hear(const std::string& text) {
         !w.followed.empty() && part != subs_by_queue_.end() && (part->first + '.').rfind(w.followed + '.', 0) == 0;
     const bool is_urgent = w.queue.empty() || w.owner == driver_.id() || has_part || (w.queue == "!due" && keeps_time_);
     if ((!is_urgent && first == last) || !wakeups_.hear(w, driver_.now())) return;
+    if (gathering_.is_on() && w.owner == 0 && first != last && subs_.at(first->second).is_emptied) return;
     must_look_ = must_look_ || is_urgent;
     for (auto each = first; each != last; ++each) subs_.at(each->second).is_woken = true;
   }
@@ -245,6 +245,10 @@ void consumer::note_consumers(session& db) {
   note_consumers_at_ = driver_.now() + kNoteConsumersEvery;
 }
 
+bool consumer::must_poll() const {
+  return !is_direct_ || !may_rest_ || looked_ - wakeups_.follows_since() < 2 * kLookOften;
+}
+
 time_point consumer::next_look() const {
   if (must_look_ || looked_in_ != driver_.session_id()) return {};
   time_point next = is_owner_ ? beat_at_ : kNever;
@@ -257,6 +261,7 @@ time_point consumer::next_look() const {
   }
   const bool is_notified = is_direct_ && may_rest_;
   if (keeps_time_ || !is_notified) next = std::min(next, std::max(due_at_, looked_ + kLookSoonest));
+  if (gathering_.is_on()) return std::min(next, gathering_.until());
   loop::clock::duration pause = driver_.at().poll;
   if (pause.count() == 0) pause = is_direct_ ? kLongestBeat : kLookThroughPooler;
   if (is_direct_ && !may_rest_) pause = std::min<loop::clock::duration>(pause, kLookEvery);
@@ -264,9 +269,8 @@ time_point consumer::next_look() const {
   const loop::clock::duration followed = looked_ - wakeups_.follows_since();
   pause = has_cancellations_ ? kLookOften : std::clamp<loop::clock::duration>(2 * followed, kLookOften, pause);
   // The next message often follows soon, and without a notification.
-  if (looked_ < emptied_ + kLookOftenFor && (!is_notified || followed < 2 * kLookOften)) {
-    const milliseconds soonest = std::clamp(milliseconds(last_taken_), kLookSoonest, kGatherAtMost);
-    pause = std::clamp<loop::clock::duration>((looked_ - emptied_) / 2, soonest, kLookOften);
+  if (looked_ < emptied_ + kLookOftenFor && must_poll()) {
+    pause = std::clamp<loop::clock::duration>((looked_ - emptied_) / 2, kLookSoonest, kLookOften);
   }
   return std::min(next, looked_ + pause);
 }
@@ -295,7 +299,7 @@ bool consumer::look(session& db) {
                           beats};
   const bool is_current = may_rest_ && joined_in_ == db.id() && looked_in_ == db.id() && !seen_.empty();
   const auto is_woken = [](const auto& each) { return each.second.is_woken && each.second.has_room(); };
-  bool wants_round = next_round() <= now || std::any_of(subs_.begin(), subs_.end(), is_woken);
+  bool wants_round = gathering_.is_on() || next_round() <= now || std::any_of(subs_.begin(), subs_.end(), is_woken);
   // Hosted poolers bill traffic, and the names of the columns are most of an answer. So it asks whether there is news.
   if (is_current && !is_direct_ && was_quiet_ && !wants_round && !beats && !must_look_) {
     const std::optional<rows> any =
@@ -322,6 +326,7 @@ bool consumer::look(session& db) {
 void consumer::on_look(session& db, const planned_look& plan, const rows& news, bool is_newer) {
   const time_point now = plan.at;
   was_quiet_ = news.size() == 1;
+  gathering_.on_look();
   // A queue may have been paused long ago. The worker must read that before it gets messages.
   if (!is_direct_ && is_newer && last_fact_ != 0 && last_fact_ != news.last().number(7) &&
       now - looked_ > kFactsAreRead) {

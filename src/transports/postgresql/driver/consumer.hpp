@@ -18,6 +18,7 @@
 #include <vector>
 
 #include "transports/postgresql/driver/driver.hpp"
+#include "transports/postgresql/driver/gathering.hpp"
 #include "transports/postgresql/driver/results.hpp"
 #include "transports/postgresql/driver/wakeups.hpp"
 
@@ -66,7 +67,8 @@ class consumer final : public activity {
     time_point waits_since{};  // when `place` last changed
     std::int64_t messages = 0;
     std::int64_t bytes = 0;
-    bool is_woken = false;  // since the last look
+    bool is_woken = false;    // since the last look
+    bool is_emptied = false;  // by its last take
 
     [[nodiscard]] bool has_room() const {
       return is_active && messages < w.messages && (messages == 0 || static_cast<std::uint64_t>(bytes) < w.bytes);
@@ -120,10 +122,13 @@ class consumer final : public activity {
   bool look(session& db);
   void on_look(session& db, const planned_look& plan, const rows& news, bool is_newer);
   [[nodiscard]] time_point next_look() const;
+  /// Whether messages may come without a notification.
+  [[nodiscard]] bool must_poll() const;
   void read_cancelled(session& db);
   void deliver(session& db);
 
   // consumer_round.cpp
+  [[nodiscard]] bool may_gather(const ending& e) const;
   [[nodiscard]] time_point next_round() const;
   void round(session& db, const planned_look* with_look = nullptr);
   [[nodiscard]] std::vector<ending_at> choose_endings(session& db);
@@ -138,6 +143,7 @@ class consumer final : public activity {
   driver& driver_;
   results& cleaner_;
   wakeups wakeups_;
+  gathering gathering_;
   std::deque<std::function<void()>> commands_;
   std::map<subscription_id, subscription> subs_;
   std::multimap<std::string, subscription_id> subs_by_queue_;  // the active ones
@@ -165,7 +171,6 @@ class consumer final : public activity {
   bool was_quiet_ = false;       // the last look found no messages in any queue
   bool has_full_round_ = false;  // the schema had v1_full_round in the last round
   time_point emptied_;           // when it took the last message of a queue
-  std::int64_t last_taken_ = 0;  // how many it took from that queue then
   time_point due_at_ = kNever;
   time_point take_from_;
   time_point beat_at_;

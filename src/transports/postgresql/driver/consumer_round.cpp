@@ -37,6 +37,10 @@ bool changes_gates(const settlement& s) {
   return s.gates != nullptr || (!s.results.empty() && is_group_reply(s.results.front().reply));
 }
 
+bool only_ends(const settlement& s) {
+  return s.final && s.publish.empty() && s.notices.empty() && s.dead.empty() && s.released.empty() && !changes_gates(s);
+}
+
 /// The arguments of v1_round that say what is settled.
 struct settling : settlement_rows {
   void add(std::int64_t ref, std::int64_t msg, const std::string& queue, const settlement& s, unix_ms now,
@@ -113,10 +117,21 @@ void consumer::lower_places(const std::string& queue, std::int64_t seq) {
   }
 }
 
+// Only if no job waits for the settlement, or for the room that it frees.
+bool consumer::may_gather(const ending& e) const {
+  const settlement& what = e.what;
+  const auto l = held_.find(what.token);
+  if (!gathering_.is_on() || e.is_release || l == held_.end() || l->second.steps > 0 || l->second.is_batch)
+    return false;
+  const subscription& s = subs_.at(l->second.sub);
+  return s.is_emptied && s.place == kNoPlace && s.has_room() && only_ends(what);
+}
+
 time_point consumer::next_round() const {
   time_point next = kNever;
   std::unordered_set<delivery_token> waiting;
   for (const ending& e : endings_) {
+    if (may_gather(e)) continue;  // the look that is owed brings a round
     if (e.retry_at == time_point() && waiting.count(e.what.token) == 0) return {};
     if (waiting.insert(e.what.token).second) next = std::min(next, e.retry_at);
   }
@@ -262,6 +277,7 @@ void consumer::on_round(const rows& answer, const std::vector<ending_at>& chosen
   }
   for (const ending_at& e : chosen) on_stored(e);
   std::int64_t taken = 0;
+  std::int64_t last_ones = 0;
   for (const row& each : answer) {
     if (each.view(0) == "cancelled") {
       last_cancelled_ = each.number(1);
@@ -280,18 +296,19 @@ void consumer::on_round(const rows& answer, const std::vector<ending_at>& chosen
     }
     const std::int64_t place = each.is_null(3) ? kNoPlace : each.number(3);
     if (std::exchange(s.place, place) != place) s.waits_since = now;
-    if (taken > 0 && place == kNoPlace) {
-      emptied_ = now;
-      last_taken_ = taken;
-    }
+    if (taken > 0 && place == kNoPlace) emptied_ = now;
+    s.is_emptied = taken > 0 && place == kNoPlace && s.family.empty();
+    if (s.is_emptied) last_ones += taken;
     s.may_take = std::exchange(taken, 0) > 0 && s.family.empty();
   }
+  if (must_poll()) gathering_.on_emptied(last_ones, now);
 }
 
 void consumer::on_stored(ending_at e) {
   const settlement& what = e->what;
   must_look_ = must_look_ || !what.publish.empty() || !what.notices.empty() || what.gates != nullptr;
-  if (!what.results.empty()) last_taken_ = 0;  // its sender may wait for them before it sends the next job
+  // Without notifications, it cannot know whether a caller waits.
+  if (changes_gates(what) || (!what.results.empty() && !(is_direct_ && may_rest_))) gathering_.hurry(driver_.now());
   if (e->frees_room()) {
     forget(what.token);
   } else {

@@ -31,6 +31,13 @@ std::chrono::milliseconds max_idle() {
   return std::chrono::milliseconds(faults::threshold("LEVERET_POSTGRESQL_IDLE_MS", 60'000));
 }
 
+/// The state of `lend_thread` on the calling thread.
+struct loan {
+  const driver* to = nullptr;
+  time_point deadline = kNever;  // of its offer
+};
+thread_local loan current_loan;
+
 }  // namespace
 
 driver::driver(const address& to, loop& l, const transport_limits& lim, store_need need)
@@ -51,12 +58,53 @@ void driver::start(std::vector<activity*> activities) {
   thread_ = std::thread([this] { run(); });
 }
 
-bool driver::hand_in(std::function<void()> note) {
+bool driver::hand_in(std::function<void()> note) { return add_note(std::move(note), true); }
+
+// A lent thread can leave a statement only by giving up the connection. So it gets no work with a short deadline.
+bool driver::offer(std::function<void()> note, time_point deadline) {
+  const bool is_taken = current_loan.to == this && deadline != kNever && deadline > now() + max_silence();
+  if (is_taken) current_loan = {nullptr, deadline};
+  return add_note(std::move(note), !is_taken);
+}
+
+void driver::lend_thread(const std::function<void()>& hand_over, activity& doing) {
+  if (!may_lend_ || loop_.on_loop()) return hand_over();
+  current_loan = {this};
+  try {
+    hand_over();
+  } catch (...) {
+    current_loan = {};
+    wake();
+    throw;
+  }
+  const time_point deadline = std::exchange(current_loan, {}).deadline;
+  if (deadline != kNever && !work_in_place(doing, deadline)) wake();
+}
+
+// Returns whether the thread can sleep on.
+bool driver::work_in_place(activity& doing, time_point deadline) {
+  const std::unique_lock in_round(round_mutex_, std::try_to_lock);
+  if (!in_round.owns_lock() || !may_lend_ || !session_ || doing.has_work()) return false;
+  take_inbox();
+  if (was_frozen_ || doing.prepare() > now()) return false;
+  lent_until_ = deadline;
+  try {
+    doing.work(*session_);
+  } catch (const connection_lost& e) {
+    on_broken(e);
+  }
+  lent_until_ = kNever;
+  last_work_ = now();
+  const auto can_wait = [this](activity* each) { return each->prepare() >= sleeps_until_ && !each->has_work(); };
+  return session_ && std::all_of(activities_.begin(), activities_.end(), can_wait);
+}
+
+bool driver::add_note(std::function<void()> note, bool wakes) {
   {
     const std::lock_guard lock(mutex_);
     if (is_closing_) return false;
     inbox_.push_back(std::move(note));
-    if (inbox_.size() > 1) return true;
+    if (!wakes || inbox_.size() > 1) return true;
   }
   wake();
   return true;
@@ -138,14 +186,14 @@ void driver::connect() {
   const auto go_on = [this] {
     const bool was_closing = is_closing();
     take_inbox();
+    if (now() >= lent_until_) return false;
     if (!was_closing) return true;
     if (is_connected()) return !is_past_close(kLastStatement);
     const auto has_work = [](const activity* each) { return each->has_work(); };
     return !is_past_close({}) && std::any_of(activities_.begin(), activities_.end(), has_work);
   };
   const bool is_first = ++sessions_ == 1;
-  session& db = session_.emplace(at_, session_id(), patience{limits_.connect_timeout, limits_.heartbeat * 3 / 2, go_on},
-                                 is_first);
+  session& db = session_.emplace(at_, session_id(), patience{limits_.connect_timeout, max_silence(), go_on}, is_first);
   if (!lost_process_.empty()) db.end_process(lost_process_);
   lost_process_.clear();
   refusals_ = 0;
@@ -232,6 +280,10 @@ void driver::on_lost(const std::string& why, bool is_refused) {
   ++failures_;
 }
 
+void driver::on_broken(const connection_lost& e) {
+  on_lost("the connection to " + at_.shown + " was lost (" + e.what() + "); Leveret connects again");
+}
+
 void driver::check_after_freeze() {
   if (!std::exchange(was_frozen_, false) || !session_) return;
   const std::chrono::milliseconds usual = session_->raw().allow_silence(kSilenceAfterFreeze);
@@ -242,12 +294,20 @@ void driver::check_after_freeze() {
   session_->raw().allow_silence(usual);
 }
 
-void driver::sleep(time_point until) {
+void driver::sleep(time_point until, std::unique_lock<std::mutex>& in_round) {
   if (session_) until = std::min(until, now() + kFrozenAfter / 2);
   const std::chrono::nanoseconds time = std::max<std::chrono::nanoseconds>(until - now(), {});
   const timespec timeout{time / std::chrono::seconds(1), (time % std::chrono::seconds(1)).count()};
-  pollfd watched[] = {{wakeup_, POLLIN, 0}, {session_ ? session_->raw().socket() : -1, POLLIN, 0}};
-  if (::ppoll(watched, 2, &timeout, nullptr) <= 0) return;
+  const bool may_lend = session_ && !session_->listens();
+  const short events = may_lend ? short{POLLRDHUP} : short{POLLIN};
+  pollfd watched[] = {{wakeup_, POLLIN, 0}, {session_ ? session_->raw().socket() : -1, events, 0}};
+  sleeps_until_ = until;
+  may_lend_ = may_lend;
+  in_round.unlock();
+  const int ready = ::ppoll(watched, 2, &timeout, nullptr);
+  may_lend_ = false;
+  in_round.lock();
+  if (ready <= 0) return;
   if (watched[0].revents != 0) os::clear_event(wakeup_);
   if (watched[1].revents != 0) read_notifications(true);
 }
@@ -255,6 +315,7 @@ void driver::sleep(time_point until) {
 void driver::run() {
   os::name_thread("leveret-pg");
   const std::chrono::milliseconds idle = max_idle();
+  std::unique_lock in_round(round_mutex_);
   time_point closes_since = kNever;
   while (true) {
     const bool was_closing = is_closing();  // before the inbox is taken, so that nothing stays in it
@@ -285,9 +346,9 @@ void driver::run() {
       }
       if (session_ && next == kNever && now() >= last_work_ + idle) session_.reset();
       if (connects) next = connect_at_;
-      if (next > now()) sleep(std::min(next, now() + (has_work ? kCheckDeadlines : idle)));
+      if (next > now()) sleep(std::min(next, now() + (has_work ? kCheckDeadlines : idle)), in_round);
     } catch (const connection_lost& e) {
-      on_lost("the connection to " + at_.shown + " was lost (" + e.what() + "); Leveret connects again");
+      on_broken(e);
     }
   }
   {

@@ -2,6 +2,7 @@
 /// after a loss. docs/adr/0056-postgresql.md has the reasons.
 #pragma once
 
+#include <atomic>
 #include <chrono>
 #include <functional>
 #include <mutex>
@@ -20,7 +21,7 @@ namespace leveret::core::postgresql {
 using time_point = loop::clock::time_point;
 inline constexpr time_point kNever = time_point::max();
 
-/// One kind of work. All functions are called on the driver's thread.
+/// One kind of work. All functions are called on the driver's thread, or on one that takes its place.
 class activity {
  public:
   activity() = default;
@@ -63,6 +64,10 @@ class driver {
   /// Runs `note` on the thread, perhaps while an activity waits for a statement. So it should only add to a queue.
   /// Returns false if the transport is closing.
   [[nodiscard]] bool hand_in(std::function<void()> note);
+  /// As `hand_in`, for work that ends by `deadline`, and that a lent thread may do.
+  [[nodiscard]] bool offer(std::function<void()> note, time_point deadline);
+  /// As transport::lend_thread. If `hand_over` makes an offer while the thread sleeps, the caller works for `doing`.
+  void lend_thread(const std::function<void()>& hand_over, activity& doing);
   void close(time_point deadline);
   [[nodiscard]] bool is_closing() const;
   [[nodiscard]] health how_it_is() const;
@@ -90,14 +95,18 @@ class driver {
 
  private:
   void run();
+  [[nodiscard]] bool add_note(std::function<void()> note, bool wakes);
+  [[nodiscard]] bool work_in_place(activity& doing, time_point deadline);
+  [[nodiscard]] std::chrono::milliseconds max_silence() const { return limits_.heartbeat * 3 / 2; }
   void take_inbox();
   [[nodiscard]] bool is_past_close(std::chrono::milliseconds by) const;
   void connect();
   void connect_first(store_need need);
   void try_to_connect();
   void on_lost(const std::string& why, bool is_refused = false);
+  void on_broken(const connection_lost& e);
   void check_after_freeze();
-  void sleep(time_point until);
+  void sleep(time_point until, std::unique_lock<std::mutex>& in_round);
   void read_notifications(bool is_readable);
   void wake() const;
 
@@ -119,6 +128,11 @@ class driver {
   bool was_frozen_ = false;
   std::vector<std::string> woken_;
   int wakeup_ = -1;
+  time_point sleeps_until_;
+  time_point lent_until_ = kNever;
+  // Guards all above, and the activities. The thread holds it unless it sleeps. Other threads never wait for it.
+  std::mutex round_mutex_;
+  std::atomic<bool> may_lend_{false};  // the thread sleeps, and an answer of the server would not wake it
 
   mutable std::mutex mutex_;  // a leaf; guards the next five
   std::vector<std::function<void()>> inbox_;

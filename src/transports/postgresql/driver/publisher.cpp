@@ -15,6 +15,8 @@ namespace {
 
 /// The bodies in one statement, unless a single call has more. The server writes larger arguments to temporary files.
 constexpr std::size_t kPublishBytes = 2u << 20;
+/// A sender's own thread writes a message up to this size. A larger one may take longer than the sender may wait.
+constexpr std::size_t kOfferedBytes = 64u << 10;
 constexpr std::chrono::milliseconds kRetryPublish{50};
 /// A receipt is kept until the deadline of its calls, and this much longer.
 constexpr std::chrono::milliseconds kReceiptMargin{60'000};
@@ -27,7 +29,9 @@ std::string publishing(const std::vector<message>& messages) {
 
 void publisher::publish(std::vector<message> messages, time_point deadline, answer then) {
   const auto c = std::make_shared<call>(call{std::move(messages), driver_.now(), deadline, std::move(then)});
-  if (!driver_.hand_in([this, c] { waiting_.push_back(c); })) {
+  const auto note = [this, c] { waiting_.push_back(c); };
+  const bool is_small = c->messages.size() == 1 && c->messages.front().data.size() <= kOfferedBytes;
+  if (!(is_small ? driver_.offer(note, deadline) : driver_.hand_in(note))) {
     fail(*c, publish_status::refused, driver_.closed(publishing(c->messages)));
   }
 }

@@ -7,6 +7,7 @@
 
 #include "transports/postgresql/client/gate_rows.hpp"
 #include "transports/postgresql/client/message_rows.hpp"
+#include "transports/postgresql/driver/gathering.hpp"
 
 namespace leveret::core::postgresql {
 namespace {
@@ -16,6 +17,8 @@ using duration = loop::clock::duration;
 constexpr duration kWatchPause = std::chrono::milliseconds(500);
 constexpr duration kShortestWait = std::chrono::milliseconds(2);
 constexpr duration kLongestWait = std::chrono::milliseconds(100);
+/// A wait is announced so much later, so that its first look for a stored result goes first.
+constexpr duration kFirstLook = std::chrono::microseconds(500);
 constexpr duration kCleanEvery = std::chrono::seconds(5);
 /// No more calls join a statement of this size.
 constexpr std::size_t kKeptBytes = 2u << 20;
@@ -50,7 +53,10 @@ void results::expect(time_point until) {
   // A caller that does not wait may ask again soon.
   until = std::clamp(until, driver_.now() + kLongestWait, driver_.now() + std::chrono::minutes(1));
   if (until > expected_until_.load()) expected_until_ = until;
-  static_cast<void>(driver_.hand_in([] {}));
+  static_cast<void>(driver_.hand_in([this] {
+    const time_point now = driver_.now();
+    if (now >= announced_ + kAnnounceWaitEvery) announce_at_ = std::min(announce_at_, now + kFirstLook);
+  }));
 }
 
 time_point results::due(const watcher& w) const {
@@ -63,7 +69,7 @@ time_point results::due(const watcher& w) const {
 
 time_point results::prepare() {
   if (!kept_.empty()) return {};
-  time_point next = cleans_ && !driver_.is_closing() ? clean_at_ : kNever;
+  time_point next = driver_.is_closing() ? kNever : std::min(announce_at_, cleans_ ? clean_at_ : kNever);
   for (const auto& [reply, w] : watchers_) next = std::min(next, due(w));
   return next;
 }
@@ -81,6 +87,11 @@ void results::work(session& db) {
       is_blocked_ = true;
       w.looked += kWatchPause;
     }
+  }
+  if (announce_at_ <= driver_.now()) {
+    announce_at_ = kNever;
+    announced_ = driver_.now();
+    db.notify(kCallerWaits);
   }
   if (cleans_ && clean_at_ <= driver_.now()) clean(db);
 }

@@ -76,6 +76,8 @@ class results final : public activity {
   bool is_blocked_ = false;
   std::atomic<time_point> last_activity_{};
   std::atomic<time_point> expected_until_{};
+  time_point announce_at_ = kNever;  // that a caller waits: see gathering.hpp
+  time_point announced_;
   std::atomic<bool> cleans_{false};
   time_point clean_at_;
   bool has_more_to_clean_ = false;
