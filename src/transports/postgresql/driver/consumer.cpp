@@ -245,10 +245,6 @@ void consumer::note_consumers(session& db) {
   note_consumers_at_ = driver_.now() + kNoteConsumersEvery;
 }
 
-bool consumer::must_poll() const {
-  return !is_direct_ || !may_rest_ || looked_ - wakeups_.follows_since() < 2 * kLookOften;
-}
-
 time_point consumer::next_look() const {
   if (must_look_ || looked_in_ != driver_.session_id()) return {};
   time_point next = is_owner_ ? beat_at_ : kNever;
@@ -269,7 +265,7 @@ time_point consumer::next_look() const {
   const loop::clock::duration followed = looked_ - wakeups_.follows_since();
   pause = has_cancellations_ ? kLookOften : std::clamp<loop::clock::duration>(2 * followed, kLookOften, pause);
   // The next message often follows soon, and without a notification.
-  if (looked_ < emptied_ + kLookOftenFor && must_poll()) {
+  if (looked_ < emptied_ + kLookOftenFor && must_poll_) {
     pause = std::clamp<loop::clock::duration>((looked_ - emptied_) / 2, kLookSoonest, kLookOften);
   }
   return std::min(next, looked_ + pause);
@@ -359,6 +355,7 @@ void consumer::on_look(session& db, const planned_look& plan, const rows& news, 
     }
     beat_at_ = now + std::min(std::clamp(pause, kShortestBeat, kLongestBeat), driver_.lim().lease / 4);
   }
+  must_poll_ = !is_direct_ || !may_rest_ || now - wakeups_.follows_since() < 2 * kLookOften;
   first_due_ = rest.is_null(1) ? kNoPlace : rest.number(1);
   const milliseconds until_due(std::min(first_due_, rest.number(3) + kForgetPlacesEvery.count()) - rest.number(3));
   due_at_ = driver_.now() + std::max(until_due, milliseconds(0));

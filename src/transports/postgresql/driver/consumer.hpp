@@ -122,13 +122,10 @@ class consumer final : public activity {
   bool look(session& db);
   void on_look(session& db, const planned_look& plan, const rows& news, bool is_newer);
   [[nodiscard]] time_point next_look() const;
-  /// Whether messages may come without a notification.
-  [[nodiscard]] bool must_poll() const;
   void read_cancelled(session& db);
   void deliver(session& db);
 
   // consumer_round.cpp
-  [[nodiscard]] bool may_gather(const ending& e) const;
   [[nodiscard]] time_point next_round() const;
   void round(session& db, const planned_look* with_look = nullptr);
   [[nodiscard]] std::vector<ending_at> choose_endings(session& db);
@@ -161,6 +158,7 @@ class consumer final : public activity {
   std::string seen_;
   std::int64_t first_due_ = INT64_MIN;
   bool must_look_ = true;
+  bool must_poll_ = true;  // at the last look, messages could come without a notification
   time_point looked_;
   std::int64_t looked_in_ = 0;  // the session
   bool has_cancellations_ = false;

@@ -117,17 +117,16 @@ void consumer::lower_places(const std::string& queue, std::int64_t seq) {
   }
 }
 
-// Only if no job waits for the settlement, or for the room that it frees.
-bool consumer::may_gather(const ending& e) const {
-  const settlement& what = e.what;
-  const auto l = held_.find(what.token);
-  if (!gathering_.is_on() || e.is_release || l == held_.end() || l->second.steps > 0 || l->second.is_batch)
-    return false;
-  const subscription& s = subs_.at(l->second.sub);
-  return s.is_emptied && s.place == kNoPlace && s.has_room() && only_ends(what);
-}
-
 time_point consumer::next_round() const {
+  // Only if no job waits for the settlement, or for the room that it frees.
+  const auto may_gather = [this](const ending& e) {
+    const settlement& what = e.what;
+    const auto l = held_.find(what.token);
+    if (!gathering_.is_on() || e.is_release || l == held_.end() || l->second.steps > 0 || l->second.is_batch)
+      return false;
+    const subscription& s = subs_.at(l->second.sub);
+    return s.is_emptied && s.place == kNoPlace && s.has_room() && only_ends(what);
+  };
   time_point next = kNever;
   std::unordered_set<delivery_token> waiting;
   for (const ending& e : endings_) {
@@ -301,7 +300,7 @@ void consumer::on_round(const rows& answer, const std::vector<ending_at>& chosen
     if (s.is_emptied) last_ones += taken;
     s.may_take = std::exchange(taken, 0) > 0 && s.family.empty();
   }
-  if (must_poll()) gathering_.on_emptied(last_ones, now);
+  if (must_poll_) gathering_.on_emptied(last_ones, now);
 }
 
 void consumer::on_stored(ending_at e) {
