@@ -6,7 +6,7 @@
 #include <vector>
 
 #include "message/crashes.hpp"
-#include "worker/former_queues.hpp"
+#include "message/queue_names.hpp"
 #include "worker/ready_queues.hpp"
 #include "worker/worker_report.hpp"
 
