@@ -15,7 +15,7 @@
 #include "sending/chosen_id.hpp"
 #include "transports/default_url.hpp"
 #include "transports/transport.hpp"
-#include "worker/causes.hpp"
+#include "worker/reporting/causes.hpp"
 
 namespace leveret::bindings {
 

@@ -30,7 +30,7 @@ function(leveret_join list)
   foreach(source IN LISTS ${list})
     file(RELATIVE_PATH path "${PROJECT_SOURCE_DIR}" "${source}")
     get_filename_component(folder "${path}" DIRECTORY)
-    string(REGEX REPLACE "^(src/transports/[^/]+)/.*" "\\1" folder "${folder}")  # with its subfolders
+    string(REGEX REPLACE "^(src/transports/[^/]+|src/worker)/.*" "\\1" folder "${folder}")  # with its subfolders
     string(REGEX REPLACE "/(with_store|linux)$" "" folder "${folder}")  # too small to be compiled alone
     if(path IN_LIST LEVERET_HOT_SOURCES)
       string(APPEND folder "/hot")

@@ -1,4 +1,4 @@
-/// What the reports of workers (worker/worker_report.cpp) say of their jobs and tasks.
+/// What the reports of workers (worker/reporting/worker_report.cpp) say of their jobs and tasks.
 #pragma once
 
 #include <cstddef>

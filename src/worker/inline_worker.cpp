@@ -20,7 +20,7 @@
 #include "pools/threads.hpp"
 #include "transports/default_url.hpp"
 #include "transports/forwarding_transport.hpp"
-#include "worker/pauses.hpp"
+#include "worker/intake/pauses.hpp"
 #include "worker/tracker.hpp"
 #include "worker/worker.hpp"
 

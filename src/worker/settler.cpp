@@ -16,7 +16,7 @@
 #include "settling/job_records.hpp"
 #include "settling/redelivery.hpp"
 #include "worker/erased_arguments.hpp"
-#include "worker/measures.hpp"
+#include "worker/reporting/measures.hpp"
 
 namespace leveret::core {
 namespace {

@@ -11,8 +11,8 @@
 #include <utility>
 #include <vector>
 
-#include "worker/consumed_queue.hpp"
-#include "worker/consumed_queues.hpp"
+#include "worker/intake/consumed_queue.hpp"
+#include "worker/intake/consumed_queues.hpp"
 #include "worker/tracker_context.hpp"
 
 namespace leveret::core {

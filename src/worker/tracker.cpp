@@ -12,7 +12,7 @@
 #include "settling/ended_jobs.hpp"
 #include "settling/job_records.hpp"
 #include "settling/redelivery.hpp"
-#include "worker/plain_headers.hpp"
+#include "worker/starting/plain_headers.hpp"
 
 namespace leveret::core {
 namespace {

@@ -14,20 +14,20 @@
 #include <vector>
 
 #include "settling/redelivery.hpp"
-#include "worker/burst_end.hpp"
-#include "worker/checkpoints.hpp"
-#include "worker/consumed_queues.hpp"
-#include "worker/job_starts.hpp"
-#include "worker/limited_jobs.hpp"
-#include "worker/lost_deliveries.hpp"
-#include "worker/paused_cancellations.hpp"
-#include "worker/quarantine.hpp"
-#include "worker/recent_ids.hpp"
-#include "worker/repeated_requests.hpp"
-#include "worker/returned_deliveries.hpp"
+#include "worker/intake/burst_end.hpp"
+#include "worker/intake/consumed_queues.hpp"
+#include "worker/intake/paused_cancellations.hpp"
+#include "worker/intake/sharing.hpp"
+#include "worker/limits/limited_jobs.hpp"
+#include "worker/recovery/checkpoints.hpp"
+#include "worker/recovery/lost_deliveries.hpp"
+#include "worker/recovery/quarantine.hpp"
+#include "worker/recovery/recent_ids.hpp"
+#include "worker/recovery/repeated_requests.hpp"
+#include "worker/recovery/returned_deliveries.hpp"
+#include "worker/reporting/worker_report.hpp"
 #include "worker/settler.hpp"
-#include "worker/sharing.hpp"
-#include "worker/worker_report.hpp"
+#include "worker/starting/job_starts.hpp"
 
 namespace leveret::core {
 

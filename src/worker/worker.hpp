@@ -14,7 +14,7 @@
 #include "pools/processes.hpp"
 #include "settling/settling.hpp"
 #include "transports/transport.hpp"
-#include "worker/worker_report.hpp"
+#include "worker/reporting/worker_report.hpp"
 
 namespace leveret::core {
 

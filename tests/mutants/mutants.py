@@ -362,7 +362,7 @@ MUTANTS = (
     ),
     Mutant(
         "a job that is unique until its start keeps its key",
-        "src/worker/claimed_work.cpp",
+        "src/worker/starting/claimed_work.cpp",
         "  release_key_([at = weak_from_this()](key_answer answer) {\n"
         "    if (const auto self = at.lock()) self->on_answer(answer);\n"
         "  });",
@@ -393,7 +393,7 @@ MUTANTS = (
     ),
     Mutant(
         "shards that were there before a worker are not looked for",
-        "src/worker/consumed_queues.cpp",
+        "src/worker/intake/consumed_queues.cpp",
         "queue.may_have_shards() ? find_shards(queue, 1, go_on) : std::function<void()>(go_on)();",
         "const std::function<void()> at_once = go_on;\n    at_once();",
         "shards_test",
@@ -443,7 +443,7 @@ MUTANTS = (
     ),
     RuleMutant(
         "rule 2: no checkpoints",
-        "src/worker/checkpoints.cpp",
+        "src/worker/recovery/checkpoints.cpp",
         "if (!std::exchange(ticking_, true))",
         "if (std::exchange(ticking_, false))",
         rule=2,
@@ -497,7 +497,7 @@ MUTANTS = (
     ),
     RuleMutant(
         "rule 9: a busy worker offers its prefetched jobs to no other",
-        "src/worker/sharing.cpp",
+        "src/worker/intake/sharing.cpp",
         "  offer_some(waiting);\n",
         "  offer_some({});\n",
         rule=9,
@@ -505,7 +505,7 @@ MUTANTS = (
     ),
     RuleMutant(
         "rule 10: a retry gives up its turn",
-        "src/worker/limits.cpp",
+        "src/worker/limits/limits.cpp",
         "if (is_turn_gate(gate) || (task != nullptr",
         "if (gate.empty() || (task != nullptr",
         rule=10,
@@ -529,7 +529,7 @@ MUTANTS = (
     ),
     RuleMutant(
         "rule 11: a job is parked without its priority",
-        "src/worker/next_permit.cpp",
+        "src/worker/limits/next_permit.cpp",
         "wait_{1, priority_of(base_.origin),",
         "wait_{1, job_priority::normal,",
         rule=11,

@@ -9,5 +9,5 @@ VARIES = "#"
 
 
 def cause_of(error: str) -> str:
-    """Return the first line of an error, with `#` for numbers and ids: see `src/worker/causes.hpp`."""
+    """Return the first line of an error, with `#` for numbers and ids: see `src/worker/reporting/causes.hpp`."""
     return _core.cause_of(error.partition("\n")[0].encode(errors="replace").decode())  # without lone surrogates

@@ -128,7 +128,7 @@ class DeploymentCheck:
         """The versions of the tasks that have had a higher one. Each of their jobs takes a question to the store."""
         self._read = {*named, *self._queues.values(), *(queue + ALL_ORDERED for queue in ordered_queues(*apps))}
         self._declared, of_others = self._declared_queues(application_of(apps[0]))
-        # The new workers take these over: see src/worker/former_queues.hpp.
+        # The new workers take these over: see src/worker/intake/former_queues.hpp.
         self._read |= {*self._declared.keys() - of_others, *self._queues_given_to_workers()}
         self._specs = specs
         self._seen: set[str] = set()  # a job that moves on is found again

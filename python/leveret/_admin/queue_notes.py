@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from leveret._core import Client
 
 DECLARED = "declared/"
-"""`kDeclaredFact` of src/worker/pauses.hpp."""
+"""`kDeclaredFact` of src/worker/intake/pauses.hpp."""
 _KINDS = ("queue/", "priority/")
 _MISSING = b"missing"
 _COUNTS_DEAD = b'{"counts_dead":true}'

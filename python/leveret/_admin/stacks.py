@@ -1,4 +1,4 @@
-"""Asks the worker that runs a job where its handler is. The request and the answer are facts: `src/worker/pauses.hpp`.
+"""Asks the worker that runs a job where its handler is, through facts: see `src/worker/intake/pauses.hpp`.
 
 Workers of older versions ignore them, like all facts that they do not know.
 """

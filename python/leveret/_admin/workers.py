@@ -35,7 +35,7 @@ class HeldJobs(msgspec.Struct, frozen=True):
 
 
 class WorkerReport(msgspec.Struct, frozen=True):
-    """A worker's last report: see `src/worker/worker_report.cpp`. Times are milliseconds since 1970."""
+    """A worker's last report: see `src/worker/reporting/worker_report.cpp`. Times are milliseconds since 1970."""
 
     key: str
     """Differs between all workers. Names do not: containers may have hosts and process ids in common."""

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 KEEP_DEAD = timedelta(days=30)
 _AT_ONCE = 1000
 _AFTER_REPORT, _REPORTED_JOBS = 10, 100
-"""Twice the seconds between a worker's reports, and the most running jobs in one: see src/worker/worker_report.hpp."""
+"""Twice the seconds between a worker's reports, and the most running jobs in one: see worker_report.hpp."""
 _PLAIN = {"hard_limit", "headers", "ignore_result", "max_retries", "priority", "queue"}
 """The options that are the same for many jobs of a task."""
 _BROKERS = {"amqp", "amqps", "memory", "postgres", "postgresql", "sqlite"}

@@ -14,7 +14,7 @@
 #include "base/thread_loop.hpp"
 #include "pools/threads.hpp"
 #include "transports/transport.hpp"
-#include "worker/ordered_work.hpp"
+#include "worker/starting/ordered_work.hpp"
 
 namespace ordered_test {
 

@@ -19,7 +19,7 @@
 #include "base/thread_loop.hpp"
 #include "cpp/support/folder.hpp"
 #include "cpp/support/results.hpp"
-#include "worker/ordered_work.hpp"
+#include "worker/starting/ordered_work.hpp"
 
 namespace processes_test {
 

@@ -1,4 +1,4 @@
-#include "worker/cancellation_watch.hpp"
+#include "worker/intake/cancellation_watch.hpp"
 
 #include <gtest/gtest.h>
 

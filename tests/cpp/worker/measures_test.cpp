@@ -1,4 +1,4 @@
-#include "worker/measures.hpp"
+#include "worker/reporting/measures.hpp"
 
 #include <gtest/gtest.h>
 

@@ -1,5 +1,5 @@
 // Paused queues and all that belongs to them: shards, ordered queues, suspects.
-#include "worker/pauses.hpp"
+#include "worker/intake/pauses.hpp"
 
 #include <gtest/gtest.h>
 

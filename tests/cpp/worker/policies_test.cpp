@@ -5,8 +5,8 @@
 #include "handlers/retry.hpp"
 #include "settling/redelivery.hpp"
 #include "settling/settling.hpp"
-#include "worker/start_window.hpp"
-#include "worker/worker_report.hpp"
+#include "worker/intake/start_window.hpp"
+#include "worker/reporting/worker_report.hpp"
 
 namespace policies_test {
 

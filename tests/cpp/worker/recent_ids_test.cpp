@@ -1,4 +1,4 @@
-#include "worker/recent_ids.hpp"
+#include "worker/recovery/recent_ids.hpp"
 
 #include <gtest/gtest.h>
 

@@ -124,7 +124,7 @@ void subscription::arrived(const channel_ptr& from, incoming&& message) {
   const std::uint32_t prefetch = from->state().prefetch;
   const bool once = starts_once(message.props.headers);
   carries_once_ = carries_once_ || once;
-  // The worker must know of each job that would be dead if the worker were killed (worker/sharing.cpp).
+  // The worker must know of each job that would be dead if the worker were killed (worker/intake/sharing.cpp).
   if (once && prefetch > 1) {
     out_.deliver(from, std::move(message));
   } else {
