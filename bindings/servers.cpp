@@ -13,7 +13,7 @@
 #include "transports/rabbitmq/amqp/url.hpp"
 #include "transports/stores/redis/connection.hpp"
 #include "transports/with_store/results_store.hpp"
-#include "transports/with_store/store_owner.hpp"
+#include "transports/with_store/sql/store_owner.hpp"
 
 namespace leveret::bindings {
 namespace {

@@ -45,7 +45,7 @@ struct claim {
 inline constexpr std::chrono::hours kNotedFor{24 * 366};
 
 /// The key that says whose jobs a store next to RabbitMQ keeps, and its value in a new file or schema: see
-/// transports/with_store/store_owner.hpp.
+/// transports/with_store/sql/store_owner.hpp.
 inline constexpr const char* kOwnerKey = "owner of the store";
 inline constexpr const char* kNewStore = "new";
 

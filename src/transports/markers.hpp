@@ -20,8 +20,8 @@ inline constexpr std::chrono::hours kMarkerTtl{48};
 inline constexpr const char* kAllMoved = "all ";
 /// The marker `begun` starts with this if the job has not begun, but was about to go on in another message.
 inline constexpr const char* kLeftUnbegun = "left ";
-/// The ids of the chunks of with_store/dead_outbox.hpp start with this. `erase` removes such a chunk, or all of its id
-/// if it names no data.
+/// The ids of the chunks of with_store/redis/dead_outbox.hpp start with this. `erase` removes such a chunk, or all of
+/// its id if it names no data.
 inline constexpr const char* kDyingMarker = "dying\t";
 /// A message from that outbox to a dead queue, whose body is a dead record.
 inline constexpr const char* kHeaderDeadRecord = "x-leveret-dead-record";

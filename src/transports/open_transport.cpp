@@ -8,10 +8,10 @@
 #include "transports/refused_login.hpp"
 #include "transports/signing.hpp"
 #include "transports/transport.hpp"
-#include "transports/with_store/dead_outbox.hpp"
-#include "transports/with_store/deduplication.hpp"
+#include "transports/with_store/deduplication/deduplication.hpp"
+#include "transports/with_store/redis/dead_outbox.hpp"
 #include "transports/with_store/results_store.hpp"
-#include "transports/with_store/sql_store.hpp"
+#include "transports/with_store/sql/sql_store.hpp"
 
 namespace leveret::core {
 namespace {

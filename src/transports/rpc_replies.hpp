@@ -11,7 +11,7 @@
 
 namespace leveret::core {
 
-/// The queue of with_store/reply_outbox.hpp in a SQL store. Its prefix keeps it out of the lists of all releases.
+/// The queue of with_store/sql/reply_outbox.hpp in a SQL store. Its prefix keeps it out of the lists of all releases.
 /// RabbitMQ has no such queue: its transport takes such a message, if it is alone in its call, for one try at the
 /// reply.
 inline constexpr const char* kReplyOutbox = "leveret.ended.leveret.replies";

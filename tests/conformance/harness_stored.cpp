@@ -5,7 +5,7 @@
 #include "conformance/side.hpp"
 #include "cpp/support/folder.hpp"
 #include "cpp/support/program.hpp"
-#include "transports/with_store/sql_store.hpp"
+#include "transports/with_store/sql/sql_store.hpp"
 
 namespace leveret::conformance {
 namespace {

@@ -1,4 +1,4 @@
-/// Takes over jobs from the broker next to it, in one transaction: see with_store/hand_overs.hpp.
+/// Takes over jobs from the broker next to it, in one transaction: see with_store/sql/hand_overs.hpp.
 #pragma once
 
 #include <string>

@@ -11,7 +11,7 @@
 #include <utility>
 #include <vector>
 
-#include "transports/with_store/open_deliveries.hpp"
+#include "transports/with_store/deduplication/open_deliveries.hpp"
 
 namespace leveret::core {
 

@@ -17,8 +17,8 @@
 #include "message/queue_names.hpp"
 #include "transports/forwarding_transport.hpp"
 #include "transports/memory/faults.hpp"
-#include "transports/with_store/deduplication.hpp"
-#include "transports/with_store/sql_store.hpp"
+#include "transports/with_store/deduplication/deduplication.hpp"
+#include "transports/with_store/sql/sql_store.hpp"
 
 namespace hand_overs_test {
 namespace {

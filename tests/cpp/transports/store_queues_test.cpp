@@ -17,7 +17,7 @@
 #include "message/crashes.hpp"
 #include "transports/forwarding_transport.hpp"
 #include "transports/memory/faults.hpp"
-#include "transports/with_store/sql_store.hpp"
+#include "transports/with_store/sql/sql_store.hpp"
 
 namespace store_queues_test {
 namespace {

@@ -14,7 +14,7 @@
 #include "base/manual_loop.hpp"
 #include "message/crashes.hpp"
 #include "transports/forwarding_transport.hpp"
-#include "transports/with_store/deduplication.hpp"
+#include "transports/with_store/deduplication/deduplication.hpp"
 
 namespace leveret::core::unawaited_results_test {
 namespace {

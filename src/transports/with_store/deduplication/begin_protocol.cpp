@@ -1,4 +1,4 @@
-#include "transports/with_store/begin_protocol.hpp"
+#include "transports/with_store/deduplication/begin_protocol.hpp"
 
 #include <algorithm>
 #include <string>
@@ -8,7 +8,7 @@
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
 #include "transports/markers.hpp"
-#include "transports/with_store/successor_protocol.hpp"
+#include "transports/with_store/redis/successor_protocol.hpp"
 
 namespace leveret::core {
 namespace {

@@ -12,7 +12,7 @@
 #include <string>
 #include <unordered_set>
 
-#include "transports/with_store/sql_context.hpp"
+#include "transports/with_store/sql/sql_context.hpp"
 
 namespace leveret::core {
 

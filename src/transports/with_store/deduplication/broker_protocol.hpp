@@ -8,9 +8,9 @@
 #include <string>
 #include <vector>
 
-#include "transports/with_store/open_deliveries.hpp"
-#include "transports/with_store/sql_context.hpp"
-#include "transports/with_store/successor_protocol.hpp"
+#include "transports/with_store/deduplication/open_deliveries.hpp"
+#include "transports/with_store/redis/successor_protocol.hpp"
+#include "transports/with_store/sql/sql_context.hpp"
 
 namespace leveret::core {
 

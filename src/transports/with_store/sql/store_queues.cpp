@@ -1,4 +1,4 @@
-#include "transports/with_store/store_queues.hpp"
+#include "transports/with_store/sql/store_queues.hpp"
 
 #include <algorithm>
 #include <chrono>

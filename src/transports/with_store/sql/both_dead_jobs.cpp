@@ -1,4 +1,4 @@
-#include "transports/with_store/both_dead_jobs.hpp"
+#include "transports/with_store/sql/both_dead_jobs.hpp"
 
 #include <algorithm>
 #include <iterator>

@@ -1,4 +1,4 @@
-#include "transports/with_store/successor_protocol.hpp"
+#include "transports/with_store/redis/successor_protocol.hpp"
 
 #include <algorithm>
 #include <memory>

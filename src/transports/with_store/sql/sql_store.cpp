@@ -1,4 +1,4 @@
-#include "transports/with_store/sql_store.hpp"
+#include "transports/with_store/sql/sql_store.hpp"
 
 #include <algorithm>
 #include <atomic>
@@ -11,13 +11,13 @@
 #include "transports/consuming_purge.hpp"
 #include "transports/forwarding_transport.hpp"
 #include "transports/rpc_replies.hpp"
-#include "transports/with_store/both_dead_jobs.hpp"
-#include "transports/with_store/deduplication.hpp"
-#include "transports/with_store/move_records.hpp"
+#include "transports/with_store/deduplication/deduplication.hpp"
 #include "transports/with_store/shared_answer.hpp"
+#include "transports/with_store/sql/both_dead_jobs.hpp"
+#include "transports/with_store/sql/move_records.hpp"
+#include "transports/with_store/sql/store_queues.hpp"
+#include "transports/with_store/sql/stored_delays.hpp"
 #include "transports/with_store/store_claims.hpp"
-#include "transports/with_store/store_queues.hpp"
-#include "transports/with_store/stored_delays.hpp"
 
 namespace leveret::core {
 namespace {

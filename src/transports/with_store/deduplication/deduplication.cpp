@@ -1,4 +1,4 @@
-#include "transports/with_store/deduplication.hpp"
+#include "transports/with_store/deduplication/deduplication.hpp"
 
 #include <algorithm>
 #include <map>
@@ -11,12 +11,12 @@
 #include "message/queue_names.hpp"
 #include "transports/forwarding_transport.hpp"
 #include "transports/rpc_replies.hpp"
-#include "transports/with_store/begin_protocol.hpp"
-#include "transports/with_store/broker_protocol.hpp"
-#include "transports/with_store/hand_over_protocol.hpp"
-#include "transports/with_store/open_deliveries.hpp"
-#include "transports/with_store/redeliveries.hpp"
+#include "transports/with_store/deduplication/begin_protocol.hpp"
+#include "transports/with_store/deduplication/broker_protocol.hpp"
+#include "transports/with_store/deduplication/open_deliveries.hpp"
+#include "transports/with_store/deduplication/redeliveries.hpp"
 #include "transports/with_store/shared_answer.hpp"
+#include "transports/with_store/sql/hand_over_protocol.hpp"
 #include "transports/with_store/unawaited_results.hpp"
 
 namespace leveret::core {

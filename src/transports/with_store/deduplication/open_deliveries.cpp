@@ -1,4 +1,4 @@
-#include "transports/with_store/open_deliveries.hpp"
+#include "transports/with_store/deduplication/open_deliveries.hpp"
 
 #include <algorithm>
 #include <unordered_set>

@@ -1,4 +1,4 @@
-#include "transports/with_store/store_owner.hpp"
+#include "transports/with_store/sql/store_owner.hpp"
 
 #include <chrono>
 #include <future>

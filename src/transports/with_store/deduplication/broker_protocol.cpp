@@ -1,4 +1,4 @@
-#include "transports/with_store/broker_protocol.hpp"
+#include "transports/with_store/deduplication/broker_protocol.hpp"
 
 #include <algorithm>
 #include <chrono>

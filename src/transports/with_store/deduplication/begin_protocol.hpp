@@ -5,7 +5,7 @@
 #include <functional>
 #include <string>
 
-#include "transports/with_store/open_deliveries.hpp"
+#include "transports/with_store/deduplication/open_deliveries.hpp"
 
 namespace leveret::core {
 

@@ -1,4 +1,4 @@
-#include "transports/with_store/stored_delays.hpp"
+#include "transports/with_store/sql/stored_delays.hpp"
 
 #include <algorithm>
 #include <functional>

@@ -1,4 +1,4 @@
-#include "transports/with_store/hand_over_protocol.hpp"
+#include "transports/with_store/sql/hand_over_protocol.hpp"
 
 #include <algorithm>
 #include <utility>
@@ -7,7 +7,7 @@
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
 #include "transports/markers.hpp"
-#include "transports/with_store/move_records.hpp"
+#include "transports/with_store/sql/move_records.hpp"
 
 namespace leveret::core {
 

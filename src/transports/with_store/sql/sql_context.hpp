@@ -3,10 +3,10 @@
 
 #include <vector>
 
-#include "transports/with_store/hand_overs.hpp"
 #include "transports/with_store/open_calls.hpp"
-#include "transports/with_store/reply_outbox.hpp"
-#include "transports/with_store/store_owner.hpp"
+#include "transports/with_store/sql/hand_overs.hpp"
+#include "transports/with_store/sql/reply_outbox.hpp"
+#include "transports/with_store/sql/store_owner.hpp"
 
 namespace leveret::core {
 

@@ -1,4 +1,4 @@
-#include "transports/with_store/move_records.hpp"
+#include "transports/with_store/sql/move_records.hpp"
 
 #include <algorithm>
 #include <cstdint>

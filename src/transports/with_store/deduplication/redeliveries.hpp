@@ -11,7 +11,7 @@
 
 #include "transports/transport.hpp"
 #include "transports/with_store/open_calls.hpp"
-#include "transports/with_store/successor_protocol.hpp"
+#include "transports/with_store/redis/successor_protocol.hpp"
 
 namespace leveret::core {
 

@@ -1,4 +1,4 @@
-#include "transports/with_store/dead_outbox.hpp"
+#include "transports/with_store/redis/dead_outbox.hpp"
 
 #include <charconv>
 #include <chrono>

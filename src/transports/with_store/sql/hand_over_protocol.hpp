@@ -4,8 +4,8 @@
 
 #include <string>
 
-#include "transports/with_store/open_deliveries.hpp"
-#include "transports/with_store/sql_context.hpp"
+#include "transports/with_store/deduplication/open_deliveries.hpp"
+#include "transports/with_store/sql/sql_context.hpp"
 
 namespace leveret::core {
 

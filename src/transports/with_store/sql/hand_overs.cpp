@@ -1,4 +1,4 @@
-#include "transports/with_store/hand_overs.hpp"
+#include "transports/with_store/sql/hand_overs.hpp"
 
 #include <iterator>
 #include <string>

@@ -4,7 +4,7 @@
 
 #include <memory>
 
-#include "transports/with_store/sql_context.hpp"
+#include "transports/with_store/sql/sql_context.hpp"
 
 namespace leveret::core {
 

@@ -1,4 +1,4 @@
-#include "transports/with_store/sql_context.hpp"
+#include "transports/with_store/sql/sql_context.hpp"
 
 #include <algorithm>
 #include <iterator>

@@ -1,4 +1,4 @@
-#include "transports/with_store/redeliveries.hpp"
+#include "transports/with_store/deduplication/redeliveries.hpp"
 
 #include <algorithm>
 #include <charconv>
@@ -14,7 +14,7 @@
 #include "transports/early_ends.hpp"
 #include "transports/markers.hpp"
 #include "transports/rpc_replies.hpp"
-#include "transports/with_store/begin_protocol.hpp"
+#include "transports/with_store/deduplication/begin_protocol.hpp"
 
 namespace leveret::core {
 namespace {

@@ -5,7 +5,7 @@
 #include <string>
 #include <vector>
 
-#include "transports/with_store/sql_context.hpp"
+#include "transports/with_store/sql/sql_context.hpp"
 
 namespace leveret::core {
 

@@ -12,7 +12,7 @@
 #include <memory>
 
 #include "transports/with_store/open_calls.hpp"
-#include "transports/with_store/sql_context.hpp"
+#include "transports/with_store/sql/sql_context.hpp"
 
 namespace leveret::core {
 

@@ -1,4 +1,4 @@
-#include "transports/with_store/reply_outbox.hpp"
+#include "transports/with_store/sql/reply_outbox.hpp"
 
 #include <algorithm>
 #include <chrono>
