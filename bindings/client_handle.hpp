@@ -151,7 +151,7 @@ struct timed_envelope {
 
 /// [(message id, jobs)…]
 [[nodiscard]] nb::list messages_to_python(const std::vector<core::published>& messages);
-/// What `Message` in python/leveret/_admin/jobs.py is made of.
+/// What `Message` in python/leveret/_admin/jobs/stored.py is made of.
 [[nodiscard]] nb::dict message_to_python(const core::browsed_message& entry);
 
 /// Adds what sends in a transaction need to the module and to its class `Client`.

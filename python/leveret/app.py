@@ -270,13 +270,13 @@ class App:
             queue: The queue.
             until: When the queue resumes: a datetime with a time zone. By default when `resume` is called.
         """
-        from leveret._admin.pauses import pause
+        from leveret._admin.actions.pauses import pause
 
         pause(self._connection.client(), queue, until)
 
     def resume(self, queue: str) -> None:
         """Let workers take jobs from a paused queue again."""
-        from leveret._admin.pauses import resume
+        from leveret._admin.actions.pauses import resume
 
         resume(self._connection.client(), queue)
 
@@ -295,7 +295,7 @@ class App:
 
         A limit without a name has that of its task. Keys are read in pages while you iterate: there may be millions.
         """
-        from leveret._admin.limits import all_limits
+        from leveret._admin.limits.listing import all_limits
 
         return all_limits(self._connection.client(), name)
 
@@ -311,13 +311,13 @@ class App:
                 fit the annotation of its parameter.
             Unsupported: On RabbitMQ without a SQL store.
         """
-        from leveret._admin.limit_numbers import set_numbers
+        from leveret._admin.limits.numbers import set_numbers
 
         set_numbers(self._connection.client(), self.load().values(), name, most, [key], which)
 
     def reset_limit(self, name: str, *, key: object = None, **which: float | timedelta | str | None) -> None:
         """Remove the number that `set_limit` has set with the same arguments, if there is one. Raises as that does."""
-        from leveret._admin.limit_numbers import RESET, set_numbers
+        from leveret._admin.limits.numbers import RESET, set_numbers
 
         set_numbers(self._connection.client(), self.load().values(), name, RESET, [key], which)
 
@@ -352,7 +352,7 @@ class App:
         Raises:
             TypeError, ValueError, BrokerUnavailable, PublishRefused, PublishUnknown, Unsupported, Closed: As in `send`.
         """
-        from leveret._admin.default_queue import send_by_name
+        from leveret._admin.queues.default_queue import send_by_name
 
         return send_by_name(self, name, args, kwargs, options)
 
@@ -467,7 +467,7 @@ class App:
             ValueError: If the text is not a job id, or the job has another state.
             TypeError: If the result does not fit.
         """
-        from leveret._admin.marking import mark_done
+        from leveret._admin.actions.marking import mark_done
 
         mark_done(self._connection.client(), id, result, self.load())
 
@@ -501,7 +501,7 @@ class App:
             NotFound: If nothing is stored of a job of `ids`; the others are erased. Also if there is no such queue.
             Unsupported: If the broker cannot show jobs in this state.
         """
-        from leveret._admin.erasing import erase_for_app
+        from leveret._admin.actions.erasing import erase_for_app
 
         name: Any = getattr(task, "name", task)
         client = self._connection.client()

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from leveret import _core
-    from leveret._admin.retention import DeletingOldDead
+    from leveret._admin.actions.retention import DeletingOldDead
     from leveret._handlers.handler import Handlers
     from leveret.schedules.leader import Thread
 
@@ -324,7 +324,7 @@ class Worker:
 
                 self._schedules = keep(self._app, self._handlers.context)
             elif self._schedules is None and self._handlers is not None:
-                from leveret._admin.retention import DeletingOldDead
+                from leveret._admin.actions.retention import DeletingOldDead
 
                 self._schedules = DeletingOldDead([self._app])
 

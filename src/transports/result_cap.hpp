@@ -7,7 +7,7 @@
 
 namespace leveret::core {
 
-// Keys of `result_store::exchange`. results.sql and python/leveret/_admin/result_cap.py repeat them.
+// Keys of `result_store::exchange`. results.sql and python/leveret/_admin/jobs/result_cap.py repeat them.
 /// The cap in bytes. It replaces `transport_limits::result_cap_bytes`.
 inline constexpr const char* kCapKey = "cap on results";
 /// Three numbers: the bytes that the cap has dropped, the time of its last drop, and the last row that it has passed.

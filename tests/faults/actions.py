@@ -10,10 +10,10 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 import leveret
-from leveret._admin.dead_jobs import Selection
-from leveret._admin.purge import purge as purge_queue
-from leveret._admin.search import Filter
-from leveret._admin.waiting_jobs import cancel_matching
+from leveret._admin.actions.dead_jobs import Selection
+from leveret._admin.actions.purge import purge as purge_queue
+from leveret._admin.actions.waiting_jobs import cancel_matching
+from leveret._admin.jobs.search import Filter
 from leveret._base.clock import now
 from leveret._tasks.publishing import connection_of
 

@@ -435,7 +435,7 @@ MUTANTS = (
     ),
     RuleMutant(
         "rule 1: an action changes each job that may match",
-        "python/leveret/_admin/job_filter.py",
+        "python/leveret/_admin/jobs/job_filter.py",
         "if self.is_picked or not is_named(self.contains):",
         "if self.is_picked or is_named(self.contains) or not self.ids:",
         rule=1,
@@ -513,7 +513,7 @@ MUTANTS = (
     ),
     RuleMutant(
         "rule 11: a raised number lets no job out",
-        "python/leveret/_admin/limit_numbers.py",
+        "python/leveret/_admin/limits/numbers.py",
         "client.apply_numbers([_core.gate_of_key(limit, text)])",
         "pass",
         rule=11,

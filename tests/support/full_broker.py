@@ -14,7 +14,7 @@ from unittest import mock
 import leveret
 import leveret.dashboard
 from leveret import _core
-from leveret._admin.queues import list_queues
+from leveret._admin.queues.listing import list_queues
 from leveret._monitoring.broker_metrics import Reader
 from leveret._tasks.publishing import connection_of
 

@@ -11,13 +11,13 @@ import msgspec
 
 from leveret import _core
 from leveret._admin.argument_check import ArgumentCheck
-from leveret._admin.jobs import job_of, messages
-from leveret._admin.lookup import has_place
-from leveret._admin.queue_notes import DECLARED, notes_of
-from leveret._admin.queues import known_queues
-from leveret._admin.versions import highest_versions, versions_at
+from leveret._admin.jobs.lookup import has_place
+from leveret._admin.jobs.stored import job_of, messages
+from leveret._admin.jobs.versions import highest_versions, versions_at
+from leveret._admin.queues.listing import known_queues
+from leveret._admin.queues.notes import DECLARED, notes_of
+from leveret._admin.queues.workers import workers
 from leveret._admin.wording import counted
-from leveret._admin.workers import workers
 from leveret._base.clock import now
 from leveret._base.errors import Unsupported
 from leveret._base.job_ids import shown_id

@@ -5,9 +5,9 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
-from leveret._admin.limits import LimitInfo
-from leveret._admin.queues import list_queues
-from leveret._admin.workers import workers as reported_workers
+from leveret._admin.limits.listing import LimitInfo
+from leveret._admin.queues.listing import list_queues
+from leveret._admin.queues.workers import workers as reported_workers
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import msgspec
 
-from leveret._admin.dead_jobs import dead_with_id
-from leveret._admin.job_filter import filter_of_arguments
-from leveret._admin.jobs import Attempt, Job, Outcome, sent
-from leveret._admin.lookup import look_up
-from leveret._admin.search import all_jobs
+from leveret._admin.actions.dead_jobs import dead_with_id
+from leveret._admin.jobs.job_filter import filter_of_arguments
+from leveret._admin.jobs.lookup import look_up
+from leveret._admin.jobs.search import all_jobs
+from leveret._admin.jobs.stored import Attempt, Job, Outcome, sent
 from leveret._base.job_ids import shown_id
 from leveret._base.queue_names import main_queue
 from leveret._jobs.states import JobState  # noqa: TC001 - pydantic reads the annotations

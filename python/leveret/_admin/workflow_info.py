@@ -6,8 +6,8 @@ import sys
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple, cast
 
-from leveret._admin.lookup import find_job
-from leveret._admin.steps import KeptStep, children_of, steps_of
+from leveret._admin.jobs.lookup import find_job
+from leveret._admin.jobs.steps import KeptStep, children_of, steps_of
 from leveret._base.job_ids import shown_id, split_id
 from leveret._jobs.states import JobState  # noqa: TC001 - pydantic reads the annotations
 

@@ -12,14 +12,14 @@ from contextlib import suppress
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from leveret._admin.workers import workers
+from leveret._admin.queues.workers import workers
 from leveret._base.errors import Closed, Error, Unsupported
 from leveret._jobs.connection import Connection
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from leveret._admin.queue_totals import QueueTotal
+    from leveret._admin.queues.totals import QueueTotal
     from leveret._core import Client
 
     Rows: TypeAlias = list[tuple[Any, ...]]
@@ -119,8 +119,8 @@ class Reader:
 
     def __init__(self, client: Client) -> None:
         """Make it for a connection. Reads nothing yet."""
-        from leveret._admin.queue_totals import Queues
-        from leveret._admin.stalls import Stalls
+        from leveret._admin.queues.stalls import Stalls
+        from leveret._admin.queues.totals import Queues
         from leveret.schedules.lateness import LateSchedules
 
         self._client = client
@@ -134,8 +134,8 @@ class Reader:
         Raises:
             leveret.Error: If the broker does not answer.
         """
-        from leveret._admin.limits import longest_waits
-        from leveret._admin.queue_totals import QueueTotal, with_busy_readers
+        from leveret._admin.limits.listing import longest_waits
+        from leveret._admin.queues.totals import QueueTotal, with_busy_readers
 
         live = workers(self._client)
         of_tasks = {queue for worker in live for queue in worker.task_queues}
@@ -193,7 +193,7 @@ class Reader:
 
     def _cap(self) -> Rows:
         """Return the metrics of the cap on results, if the broker has one and its store answers."""
-        from leveret._admin.result_cap import read_cap
+        from leveret._admin.jobs.result_cap import read_cap
 
         with suppress(Error):
             if self._client.health()[0] == "connected":

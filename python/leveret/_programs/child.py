@@ -297,7 +297,7 @@ def _serve(arguments: _Arguments) -> None:
         add_path_entry()
         _record_frames_of_crashes()
         if arguments.child == 0 and not arguments.schedules_to and any(has_schedules(app) for app in apps):
-            from leveret._admin.retention import DeletingOldDead
+            from leveret._admin.actions.retention import DeletingOldDead
 
             DeletingOldDead(apps)
         if child.alone and not is_green():

@@ -78,7 +78,7 @@ def _value(steps: Steps, name: str, stored: Step, codec: Codec) -> Any:
 
 
 def _finish(steps: Steps, name: str, value: Any, codec: Codec, began: int) -> Any:
-    took = b'{"ms":%d,' % max(0, now() - began)  # for the timeline: see leveret._admin.steps
+    took = b'{"ms":%d,' % max(0, now() - began)  # for the timeline: see leveret._admin.jobs.steps
     if steps.run.is_cut_off:  # the function may have caught the interruption, and done only half of its work
         raise steps.run.waiting("for another worker, because this one stops", now())
     if isinstance(value, Job | Jobs):

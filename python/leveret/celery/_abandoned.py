@@ -5,7 +5,7 @@ from typing import Any
 
 import leveret
 from leveret import _core
-from leveret._admin.steps import steps_gate
+from leveret._admin.jobs.steps import steps_gate
 from leveret._base.job_ids import split_id
 from leveret._jobs.steps_format import STEP, WAKE_UP, entries
 from leveret._tasks.publishing import connection_of

@@ -35,7 +35,7 @@ from leveret.celery._state import process, stored_id
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 
-    from leveret._admin.jobs import Job
+    from leveret._admin.jobs.stored import Job
 
 KEEP_DEAD = timedelta(days=30)
 _AT_ONCE = 1000
@@ -334,7 +334,7 @@ class Broker:
 
     def purge(self, queues: Iterable[str]) -> int:
         """Delete the jobs that wait in queues, and return how many. Raises Unsupported for a queue of Celery's."""
-        from leveret._admin.purge import purge
+        from leveret._admin.actions.purge import purge
         from leveret._base.long_action import logged
 
         for queue in (names := list(queues)):

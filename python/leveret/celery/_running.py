@@ -11,7 +11,7 @@ from signal import SIGTERM
 from typing import TYPE_CHECKING, Any, cast
 
 import leveret
-from leveret._admin.records import note_start
+from leveret._admin.jobs.records import note_start
 from leveret._handlers.interrupts import limited
 from leveret.celery import _flows, _original, _replacing, _sending, _sentry, signals, states
 from leveret.celery._failures import Again, End, ExceptionInfo, end_of, marker, note_arguments, revoked

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from leveret._admin.jobs import job_of
+from leveret._admin.jobs.stored import job_of
 from leveret._base.job_ids import shown_id, split_id
 from leveret._jobs.job import place_of
 from leveret._jobs.states import FINISHED

@@ -326,7 +326,7 @@ class AsyncResult(ResultBase):
 
     def forget(self) -> None:
         """Erase what is stored of the job and of its parents, as `App.erase` does. Unfinished jobs stay as they are."""
-        from leveret._admin.erasing import forget
+        from leveret._admin.actions.erasing import forget
 
         if self.parent is not None:
             self.parent.forget()

@@ -4,9 +4,9 @@ import time
 
 import click
 
-from leveret._admin import erasing, waiting_jobs
-from leveret._admin.search import Filter, unseen
-from leveret._admin.stacks import find_stack
+from leveret._admin.actions import erasing, waiting_jobs
+from leveret._admin.jobs.search import Filter, unseen
+from leveret._admin.jobs.stacks import find_stack
 from leveret._admin.wording import counted
 from leveret._jobs.states import FINISHED, UNFINISHED
 from leveret.cli import _common, _search

@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from leveret._admin.actions.purge import reset
 from leveret._admin.brokers import file_of
-from leveret._admin.purge import reset
-from leveret._admin.queues import QueueStats, stats_of
+from leveret._admin.queues.listing import QueueStats, stats_of
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _common
 from leveret.cli.demo import demo_plugin

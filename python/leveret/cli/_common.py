@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator, Sequence
     from datetime import datetime
 
-    from leveret._admin.queues import Queue
+    from leveret._admin.queues.listing import Queue
     from leveret._core import Client
 
     _Choice = click.Choice[str]

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from leveret._admin.default_queue import DEFAULT_QUEUE, queues_by_task
+from leveret._admin.queues.default_queue import DEFAULT_QUEUE, queues_by_task
 from leveret._programs.loading import default_app, load_app
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _common

@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from leveret._admin.permits import is_lost, permits, uses_gates
+from leveret._admin.limits.permits import is_lost, permits, uses_gates
+from leveret._admin.queues.workers import workers
 from leveret._admin.wording import first_of
-from leveret._admin.workers import workers
 from leveret._base.job_ids import shown_id
 from leveret.cli import _common
 

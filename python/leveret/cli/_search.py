@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from leveret._admin.calls import is_named
-from leveret._admin.job_filter import undecided_text
-from leveret._admin.search import Filter, Search
+from leveret._admin.jobs.calls import is_named
+from leveret._admin.jobs.job_filter import undecided_text
+from leveret._admin.jobs.search import Filter, Search
 from leveret._base import config
 from leveret._base.durations import seconds_of
 from leveret.cli import _common

@@ -12,7 +12,7 @@ import click
 import msgspec
 
 from leveret import _core
-from leveret._admin.default_queue import DEFAULT_QUEUE
+from leveret._admin.queues.default_queue import DEFAULT_QUEUE
 from leveret._base.config import lookup
 from leveret._base.errors import Error
 from leveret._base.queue_names import is_ordered, main_queue

@@ -2,8 +2,8 @@
 
 from leveret import _core
 from leveret._admin.brokers import kind_of
+from leveret._admin.queues.workers import workers
 from leveret._admin.wording import first_of
-from leveret._admin.workers import workers
 from leveret.cli import _common
 
 _NAMED = 3

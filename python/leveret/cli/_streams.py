@@ -3,8 +3,8 @@
 import re
 import shlex
 
-from leveret._admin.losses import lost_dead_jobs
-from leveret._admin.pauses import paused_queues
+from leveret._admin.actions.pauses import paused_queues
+from leveret._admin.queues.losses import lost_dead_jobs
 from leveret._base.errors import Error
 from leveret.cli import _common, _policies
 

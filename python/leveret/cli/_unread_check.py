@@ -5,12 +5,12 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from leveret._admin.queue_notes import notes_of
-from leveret._admin.queue_totals import unread_queues
-from leveret._admin.queues import QueueStats, known_queues, maybe, with_pauses
+from leveret._admin.queues.listing import QueueStats, known_queues, maybe, with_pauses
+from leveret._admin.queues.notes import notes_of
+from leveret._admin.queues.totals import unread_queues
+from leveret._admin.queues.worker_command import worker_command
+from leveret._admin.queues.workers import workers
 from leveret._admin.wording import first_of
-from leveret._admin.worker_command import worker_command
-from leveret._admin.workers import workers
 from leveret._base.config import if_on_other_file
 from leveret._base.errors import Error
 from leveret._base.queue_names import is_notice, main_queue

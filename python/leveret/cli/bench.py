@@ -6,7 +6,7 @@ from typing import Any
 import click
 
 from leveret import _core
-from leveret._admin.purge import reset
+from leveret._admin.actions.purge import reset
 from leveret._structs import WorkerOptions
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _common

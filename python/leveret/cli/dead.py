@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from leveret._admin.dead_jobs import Selection, dead_with_id, list_dead
-from leveret._admin.losses import lost_dead_jobs
-from leveret._admin.queues import check_name
-from leveret._admin.search import Filter, Search
+from leveret._admin.actions.dead_jobs import Selection, dead_with_id, list_dead
+from leveret._admin.jobs.search import Filter, Search
+from leveret._admin.queues.listing import check_name
+from leveret._admin.queues.losses import lost_dead_jobs
 from leveret._admin.wording import counted, first_of
 from leveret._base.config import KEYS
 from leveret._base.job_ids import shown_id
@@ -239,7 +239,7 @@ def mark_done(result: str, target: str | None, **given: Any) -> None:
     result, and parents that still wait go on. A parent that has died needs a replay. It shows the number of jobs and
     asks first.
     """
-    from leveret._admin.marking import result_from_json
+    from leveret._admin.actions.marking import result_from_json
     from leveret._programs.loading import default_app, load_app
 
     with _chosen(given, "done") as found:

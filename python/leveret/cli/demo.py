@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from leveret import _core
+from leveret._admin.actions.purge import reset
 from leveret._admin.brokers import is_in_process
-from leveret._admin.purge import reset
 from leveret._structs import WorkerOptions
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _common

@@ -4,7 +4,7 @@ import time
 
 import click
 
-from leveret._admin.workers import workers
+from leveret._admin.queues.workers import workers
 from leveret._base.config import if_on_other_file
 from leveret._base.durations import duration
 from leveret.cli import _common

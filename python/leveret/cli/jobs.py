@@ -12,12 +12,12 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from leveret._admin import lookup
-from leveret._admin.dead_jobs import Selection
-from leveret._admin.jobs import STATES, Job
-from leveret._admin.queues import check_name
-from leveret._admin.search import Filter, Search, finished_jobs, list_jobs, unseen
-from leveret._admin.steps import children_of, steps_of
+from leveret._admin.actions.dead_jobs import Selection
+from leveret._admin.jobs import lookup
+from leveret._admin.jobs.search import Filter, Search, finished_jobs, list_jobs, unseen
+from leveret._admin.jobs.steps import children_of, steps_of
+from leveret._admin.jobs.stored import STATES, Job
+from leveret._admin.queues.listing import check_name
 from leveret._admin.wording import shortened
 from leveret._base.durations import duration
 from leveret._base.job_ids import shown_id
@@ -240,7 +240,7 @@ def _readable(job: dict[str, Any], name: str, value: Any) -> Iterator[tuple[str,
 @_common.as_json
 def tell_why(job: str, queue: str | None, url: str | None, as_json: bool) -> None:
     """Say why the job with the id JOB waits or did not run, and what to do about it."""
-    from leveret._admin.diagnose import why
+    from leveret._admin.jobs.diagnose import why
 
     reason = why(_common.existing_broker(url), job, queue)
     _common.report(url, {"job": job, "why": reason}, reason or "It has succeeded.", as_json=as_json)

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from leveret._admin import permits
-from leveret._admin.limit_numbers import RESET, set_numbers
-from leveret._admin.limits import find_limits, span
+from leveret._admin.limits import permits
+from leveret._admin.limits.listing import find_limits, span
+from leveret._admin.limits.numbers import RESET, set_numbers
 from leveret._admin.wording import counted
 from leveret._base.durations import duration
 from leveret._base.job_ids import shown_id
@@ -19,7 +19,7 @@ from leveret.cli import _common, _search
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from leveret._admin.limits import Key
+    from leveret._admin.limits.listing import Key
 
 __all__ = ["command"]
 

@@ -15,8 +15,8 @@ from leveret.errors import NotFound
 @_common.as_json
 def command(queue: str, until: str | None, url: str | None, as_json: bool) -> None:
     """Have all workers stop taking jobs from QUEUE, within a second. Sends go on, and running jobs finish."""
-    from leveret._admin.pauses import pause
-    from leveret._admin.queues import check_exists
+    from leveret._admin.actions.pauses import pause
+    from leveret._admin.queues.listing import check_exists
 
     broker = _common.existing_broker(url)
     end = None if until is None else _common.point_in_time(until)

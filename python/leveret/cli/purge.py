@@ -2,8 +2,8 @@
 
 import click
 
-from leveret._admin.purge import Purged, purge, purge_dead
-from leveret._admin.queues import check_exists
+from leveret._admin.actions.purge import Purged, purge, purge_dead
+from leveret._admin.queues.listing import check_exists
 from leveret._admin.wording import counted
 from leveret.cli import _common
 from leveret.cli._progress import interruption, long_action

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from leveret._admin.brokers import store_outage
-from leveret._admin.queues import Queue, list_queues
+from leveret._admin.queues.listing import Queue, list_queues
 from leveret._base.queue_names import main_queue
 from leveret.cli import _common, _unread_check
 

@@ -11,7 +11,7 @@ from leveret.cli import _common
 @_common.as_json
 def command(queue: str, url: str | None, as_json: bool) -> None:
     """Have workers take jobs from a paused QUEUE again."""
-    from leveret._admin.pauses import paused_queues, resume
+    from leveret._admin.actions.pauses import paused_queues, resume
 
     broker = _common.existing_broker(url)
     was_paused = queue in paused_queues(broker)

@@ -2,7 +2,7 @@
 
 import click
 
-from leveret._admin.result_cap import read_cap, set_cap
+from leveret._admin.jobs.result_cap import read_cap, set_cap
 from leveret._base.config import bytes_of
 from leveret._base.errors import PublishRefused
 from leveret.cli import _common

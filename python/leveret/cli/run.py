@@ -20,7 +20,7 @@ from leveret.errors import NotFound
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from leveret._admin.jobs import DeadJob
+    from leveret._admin.jobs.stored import DeadJob
     from leveret._core import JobView
 
 _QUEUE = "leveret-run"
@@ -108,7 +108,7 @@ def _line_of(dead: DeadJob) -> dict[str, Any]:
 
 def _dead_job(job: str, url: str | None, queue: str | None) -> DeadJob:
     """Return a dead job. Raises NotFound."""
-    from leveret._admin.dead_jobs import dead_with_id
+    from leveret._admin.actions.dead_jobs import dead_with_id
 
     broker = _common.client(url, must_exist=True)
     try:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from leveret._admin.default_queue import DEFAULT_QUEUE
+from leveret._admin.queues.default_queue import DEFAULT_QUEUE
 from leveret._base.durations import seconds_of
 from leveret._options.idempotency import Once
 from leveret._tasks.publishing import connection_of

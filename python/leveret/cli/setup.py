@@ -8,7 +8,7 @@ from leveret import _core
 from leveret._admin.brokers import kind_of
 from leveret._admin.postgresql import Database, database_of
 from leveret._admin.postgresql_indexes import build_indexes
-from leveret._admin.queues import check_name, declare
+from leveret._admin.queues.listing import check_name, declare
 from leveret._base.queue_names import suspects_queue
 from leveret.cli import _common, _policies, _store_owner
 from leveret.cli.doctor import rabbitmq_version

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from leveret._admin.queues import Queue, list_queues, oldest_wait
+from leveret._admin.queues.listing import Queue, list_queues, oldest_wait
+from leveret._admin.queues.workers import WorkerReport, workers
 from leveret._admin.wording import counted
-from leveret._admin.workers import WorkerReport, workers
 from leveret._base.durations import duration
 from leveret.cli import _common
 from leveret.cli.queues import queue_columns

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from leveret._admin.dead_jobs import Selection, count_dead
-from leveret._admin.erasing import Chosen, choose, erase
-from leveret._admin.job_filter import undecided_text
-from leveret._admin.lookup import cancel, find_job
-from leveret._admin.marking import result_from_json
-from leveret._admin.pauses import pause, resume
-from leveret._admin.stacks import PATIENCE, find_stack
-from leveret._admin.waiting_jobs import Matches, cancel_matching, count_matching, delayed_message, run_now
+from leveret._admin.actions.dead_jobs import Selection, count_dead
+from leveret._admin.actions.erasing import Chosen, choose, erase
+from leveret._admin.actions.marking import result_from_json
+from leveret._admin.actions.pauses import pause, resume
+from leveret._admin.actions.waiting_jobs import Matches, cancel_matching, count_matching, delayed_message, run_now
+from leveret._admin.jobs.job_filter import undecided_text
+from leveret._admin.jobs.lookup import cancel, find_job
+from leveret._admin.jobs.stacks import PATIENCE, find_stack
 from leveret._admin.wording import counted, first_of
 from leveret._base.controls import plain
 from leveret._base.job_ids import with_slash
@@ -30,7 +30,7 @@ from leveret.dashboard.history import now_ms
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable, Sequence
 
-    from leveret._admin.search import Filter
+    from leveret._admin.jobs.search import Filter
     from leveret._core import Client
     from leveret.dashboard.broker import Broker
     from leveret.dashboard.redaction import Hiding

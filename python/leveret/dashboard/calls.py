@@ -4,7 +4,7 @@ import json
 import re
 from typing import Any, cast
 
-from leveret._admin.calls import named
+from leveret._admin.jobs.calls import named
 from leveret._admin.wording import shortened
 
 _SHORT = 120

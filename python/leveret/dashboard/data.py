@@ -7,14 +7,14 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from leveret._admin.calls import parameters_of
-from leveret._admin.diagnose import why
-from leveret._admin.jobs import Attempt, Job, sent
-from leveret._admin.learned import learned_by
-from leveret._admin.limits import find_limits
-from leveret._admin.lookup import Details, find_job, look_up
-from leveret._admin.result_cap import read_cap
-from leveret._admin.steps import KeptStep, children_of, having_steps, steps_of
+from leveret._admin.jobs.calls import parameters_of
+from leveret._admin.jobs.diagnose import why
+from leveret._admin.jobs.learned import learned_by
+from leveret._admin.jobs.lookup import Details, find_job, look_up
+from leveret._admin.jobs.result_cap import read_cap
+from leveret._admin.jobs.steps import KeptStep, children_of, having_steps, steps_of
+from leveret._admin.jobs.stored import Attempt, Job, sent
+from leveret._admin.limits.listing import find_limits
 from leveret._base.errors import Error, NotFound, PublishRefused, Unsupported
 from leveret._base.job_ids import shown_id, with_slash
 from leveret._base.queue_names import main_queue

@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from leveret._admin.job_filter import cause_of_job
-from leveret._admin.search import Filter
+from leveret._admin.jobs.job_filter import cause_of_job
+from leveret._admin.jobs.search import Filter
 from leveret._base.durations import seconds_of
 from leveret._base.job_ids import with_slash
 from leveret._jobs.states import FINAL
@@ -15,7 +15,7 @@ from leveret.dashboard.redaction import HIDDEN
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from leveret._admin.jobs import Job
+    from leveret._admin.jobs.stored import Job
     from leveret.dashboard.redaction import Hiding, Related
 
 STATES = {"queued": "queued", "delayed": "scheduled"} | {each: each for each in ("parked", "running", "dead", *FINAL)}

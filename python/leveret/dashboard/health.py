@@ -11,8 +11,8 @@ from leveret._base.durations import duration
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
 
-    from leveret._admin.queue_totals import QueueTotal
-    from leveret._admin.workers import ReportedJob, WorkerReport
+    from leveret._admin.queues.totals import QueueTotal
+    from leveret._admin.queues.workers import ReportedJob, WorkerReport
 
 _LONG_WAIT = 300.0
 """It is a problem if a queue's oldest job has waited for this many seconds, or none has started for as long."""

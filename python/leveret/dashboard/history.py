@@ -23,7 +23,7 @@ import msgspec
 
 from leveret import _core
 from leveret._admin.brokers import is_in_process
-from leveret._admin.causes import VARIES, cause_of
+from leveret._admin.jobs.causes import VARIES, cause_of
 from leveret._base.queue_names import is_notice
 from leveret.dashboard.health import Recent
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Sequence
     from os import PathLike
 
-    from leveret._admin.workers import WorkerReport
+    from leveret._admin.queues.workers import WorkerReport
 
 BOUNDS = _core.measure_bounds()
 """The upper bounds of the classes in which workers count durations, in seconds; one more class has all above."""

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from leveret._admin.calls import parameters_of
-from leveret._admin.dead_jobs import group_dead
-from leveret._admin.lookup import look_up
-from leveret._admin.search import find_jobs
+from leveret._admin.actions.dead_jobs import group_dead
+from leveret._admin.jobs.calls import parameters_of
+from leveret._admin.jobs.lookup import look_up
+from leveret._admin.jobs.search import find_jobs
 from leveret._base.job_ids import shown_id, split_id
 from leveret._base.queue_names import main_queue
 from leveret.dashboard.filters import ON_PAGE, filter_of
 from leveret.dashboard.history import now_ms
 
 if TYPE_CHECKING:
-    from leveret._admin.jobs import Job
+    from leveret._admin.jobs.stored import Job
     from leveret._core import Client
     from leveret.dashboard.broker import Broker
     from leveret.dashboard.redaction import Hiding

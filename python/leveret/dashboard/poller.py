@@ -7,10 +7,10 @@ import sqlite3
 import threading
 from typing import TYPE_CHECKING, NamedTuple
 
-from leveret._admin.limits import longest_waits
-from leveret._admin.queue_totals import Queues, QueueTotal, with_busy_readers
-from leveret._admin.stalls import Stalls
-from leveret._admin.workers import WorkerReport, reports
+from leveret._admin.limits.listing import longest_waits
+from leveret._admin.queues.stalls import Stalls
+from leveret._admin.queues.totals import Queues, QueueTotal, with_busy_readers
+from leveret._admin.queues.workers import WorkerReport, reports
 from leveret.dashboard.cache import Shared
 from leveret.dashboard.errors import status_of
 from leveret.dashboard.health import Late

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from leveret._admin.queues import QueueStats
-    from leveret._admin.workers import WorkerReport
+    from leveret._admin.queues.listing import QueueStats
+    from leveret._admin.queues.workers import WorkerReport
 
 _LONGEST = 60_000
 _SHORTEST = 4000

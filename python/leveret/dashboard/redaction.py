@@ -10,8 +10,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, quote_plus
 
-from leveret._admin.calls import named, parameters_of, positional_names
-from leveret._admin.learned import Learned
+from leveret._admin.jobs.calls import named, parameters_of, positional_names
+from leveret._admin.jobs.learned import Learned
 from leveret._base.job_ids import is_made
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
@@ -22,8 +22,8 @@ from leveret.dashboard.relatives import Relatives
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from leveret._admin.jobs import Job
-    from leveret._admin.limits import Key
+    from leveret._admin.jobs.stored import Job
+    from leveret._admin.limits.listing import Key
     from leveret._tasks.registry import AnyApp
 
     Related = Callable[[Job | None], dict[str, Any]]

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from leveret._admin.jobs import DeadJob, Job, for_people, job_of, read_messages
-from leveret._admin.learned import learned_by
-from leveret._admin.steps import children_of, parent_of, steps_gate
+from leveret._admin.jobs.learned import learned_by
+from leveret._admin.jobs.steps import children_of, parent_of, steps_gate
+from leveret._admin.jobs.stored import DeadJob, Job, for_people, job_of, read_messages
 from leveret._jobs.steps_format import STEP, entries, read_step
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING
 
-from leveret._admin.erasing import Erasures, without_trace
+from leveret._admin.actions.erasing import Erasures, without_trace
 
 if TYPE_CHECKING:
     from leveret.dashboard.broker import Broker

@@ -13,7 +13,7 @@ from asgiref.sync import sync_to_async
 from django.utils import timezone
 
 from leveret import _core
-from leveret._admin.records import note_start
+from leveret._admin.jobs.records import note_start
 from leveret._base.errors import Error, Reject, RetryAfter
 from leveret._jobs.step_values import codec_of
 from leveret._tasks.current_job import current_job

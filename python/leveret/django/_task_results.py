@@ -12,7 +12,7 @@ from django.conf import settings
 from django.utils import timezone
 
 from leveret._admin.job_info import JobInfo
-from leveret._admin.jobs import sent
+from leveret._admin.jobs.stored import sent
 from leveret._base.errors import JobDead
 from leveret._base.job_ids import in_url
 from leveret._jobs.states import FINISHED

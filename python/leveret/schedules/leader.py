@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from leveret._admin.retention import OldDead
+from leveret._admin.actions.retention import OldDead
 from leveret._base import clock
 from leveret._base.django_care import care
 from leveret._tasks.publishing import connection_of

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from leveret._admin.queues import stats_of
-from leveret._admin.workers import reports
+from leveret._admin.queues.listing import stats_of
+from leveret._admin.queues.workers import reports
 from leveret._base.job_ids import shown_id
 from leveret._base.queue_names import main_queue
 from leveret._jobs.states import FINISHED

@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 
-from leveret._admin.pauses import PURGED
+from leveret._admin.actions.pauses import PURGED
 from leveret._base import clock
 from leveret._tasks.schedule import Definition, Group, decode
 from leveret.schedules.facts import PART, Change, Fact

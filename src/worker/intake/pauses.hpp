@@ -58,7 +58,7 @@ class pauses {
   [[nodiscard]] const std::optional<std::map<std::string, std::string>>& declared() const noexcept { return declared_; }
   /// Whether there is a fact whose name starts with `prefix`.
   [[nodiscard]] bool has_fact(std::string_view prefix) const;
-  /// When this worker last learned that jobs were erased (python/leveret/_admin/erasing.py). 0: never.
+  /// When this worker last learned that jobs were erased (python/leveret/_admin/actions/erasing.py). 0: never.
   [[nodiscard]] unix_ms erased_at() const noexcept { return erased_at_; }
   /// When that erase was made, by the clock of its program. 0: never.
   [[nodiscard]] unix_ms last_erase() const noexcept;

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from leveret._admin.dead_jobs import count_dead
-from leveret._admin.search import Filter, find_jobs
+from leveret._admin.actions.dead_jobs import count_dead
+from leveret._admin.jobs.search import Filter, find_jobs
 from leveret._tasks.publishing import connection_of
 
 

@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
 import leveret
-from leveret._admin.diagnose import why
+from leveret._admin.jobs.diagnose import why
 from leveret._tasks.publishing import connection_of
 from support.processes import leveret as command
 from support.processes import until

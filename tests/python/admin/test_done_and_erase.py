@@ -10,7 +10,7 @@ from decimal import Decimal
 import leveret
 import leveret.dashboard
 import pytest
-from leveret._admin import erasing
+from leveret._admin.actions import erasing
 from leveret._tasks.publishing import connection_of
 from leveret.cli import main
 from leveret.errors import NotFound

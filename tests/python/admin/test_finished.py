@@ -5,9 +5,9 @@ import time
 
 import leveret
 import pytest
-from leveret._admin import search
-from leveret._admin.dead_jobs import Selection
-from leveret._admin.search import Filter, find_jobs
+from leveret._admin.actions.dead_jobs import Selection
+from leveret._admin.jobs import search
+from leveret._admin.jobs.search import Filter, find_jobs
 from leveret._tasks.publishing import connection_of
 from leveret.cli import main
 

@@ -8,7 +8,7 @@ from datetime import UTC, date, datetime, timedelta
 
 import leveret
 import pytest
-from leveret._admin.records import note_start
+from leveret._admin.jobs.records import note_start
 from leveret._tasks.publishing import connection_of
 from support.processes import until
 

@@ -1,8 +1,8 @@
 """Counts are of jobs: those that workers have received count as queued until they start."""
 
 import pytest
-from leveret._admin.queue_stats import QueueStats, with_held_jobs
-from leveret._admin.workers import HeldJobs, WorkerReport
+from leveret._admin.queues.stats import QueueStats, with_held_jobs
+from leveret._admin.queues.workers import HeldJobs, WorkerReport
 
 
 def worker(waiting=0, running=0, threads=1, cancelled=0):

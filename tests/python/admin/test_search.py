@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 import pytest
-from leveret._admin.dead_jobs import Selection, count_dead
-from leveret._admin.jobs import records
-from leveret._admin.queues import QueueStats
-from leveret._admin.read_ahead import ahead
-from leveret._admin.search import Filter, Search, find_jobs, list_jobs
+from leveret._admin.actions.dead_jobs import Selection, count_dead
+from leveret._admin.jobs.read_ahead import ahead
+from leveret._admin.jobs.search import Filter, Search, find_jobs, list_jobs
+from leveret._admin.jobs.stored import records
+from leveret._admin.queues.listing import QueueStats
 from leveret._structs import Abilities
 from leveret._tasks.publishing import connection_of
 from support.processes import until

@@ -7,9 +7,9 @@ import time
 
 import leveret
 import pytest
-from leveret._admin import stacks
-from leveret._admin.lookup import find_job
-from leveret._admin.workers import WorkerReport
+from leveret._admin.jobs import stacks
+from leveret._admin.jobs.lookup import find_job
+from leveret._admin.queues.workers import WorkerReport
 from leveret._tasks.publishing import connection_of
 from leveret.errors import NotFound, Unsupported
 from support.processes import PATIENCE, until

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from leveret._admin.queues import Queue
-from leveret._admin.stalls import Stalls
-from leveret._admin.workers import WorkerReport
+from leveret._admin.queues.listing import Queue
+from leveret._admin.queues.stalls import Stalls
+from leveret._admin.queues.workers import WorkerReport
 
 
 def worker(key: str, mail: int, other: int = 0) -> WorkerReport:

@@ -8,9 +8,10 @@ import leveret
 import msgspec
 import psycopg
 import pytest
-from leveret._admin import diagnose, waiting_jobs
-from leveret._admin.search import Filter
-from leveret._admin.waiting_jobs import Matches, cancel_matching, count_matching, run_now
+from leveret._admin.actions import waiting_jobs
+from leveret._admin.actions.waiting_jobs import Matches, cancel_matching, count_matching, run_now
+from leveret._admin.jobs import diagnose
+from leveret._admin.jobs.search import Filter
 from leveret._tasks.publishing import connection_of
 from leveret.errors import NotFound
 from support.processes import PATIENCE, until

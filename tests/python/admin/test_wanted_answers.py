@@ -7,7 +7,7 @@ from typing import Any, Literal
 import leveret
 import pydantic
 import pytest
-from leveret._admin.lookup import find_job
+from leveret._admin.jobs.lookup import find_job
 from leveret._tasks.publishing import connection_of
 from leveret.testing import Engine
 

@@ -1,6 +1,6 @@
 """Advice names the project's own app."""
 
-from leveret._admin.worker_command import worker_command
+from leveret._admin.queues.worker_command import worker_command
 
 
 def test_the_command_names_the_app_that_is_set_or_found_here(tmp_path, monkeypatch):

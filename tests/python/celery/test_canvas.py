@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 import leveret
 import pytest
-from leveret._admin.purge import purge
+from leveret._admin.actions.purge import purge
 from leveret._tasks.publishing import connection_of
 from leveret.celery import Celery, Task, _packing, _state, _walking, chain, chord, group, signals, signature
 from leveret.celery.exceptions import ChordError, Ignore, TaskRevokedError

@@ -7,7 +7,7 @@ import sys
 import leveret
 import leveret.dashboard
 import pytest
-from leveret._admin.calls import may_contain
+from leveret._admin.jobs.calls import may_contain
 from leveret.cli import main
 from support.dashboard_requests import ask
 

@@ -11,7 +11,7 @@ from typing import Any
 import leveret
 import pytest
 from leveret import _core
-from leveret._admin.search import Search
+from leveret._admin.jobs.search import Search
 from leveret._tasks.publishing import connection_of
 from support.processes import until
 

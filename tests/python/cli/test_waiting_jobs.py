@@ -13,8 +13,8 @@ import leveret
 import leveret.dashboard
 import pytest
 from leveret import at_most
-from leveret._admin import steps
-from leveret._admin.limits import find_limits, span
+from leveret._admin.jobs import steps
+from leveret._admin.limits.listing import find_limits, span
 from leveret._monitoring.broker_metrics import Reader
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _gates_check, main

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from leveret._admin.queue_totals import QueueTotal
-from leveret._admin.workers import ReportedJob, WorkerReport
+from leveret._admin.queues.totals import QueueTotal
+from leveret._admin.queues.workers import ReportedJob, WorkerReport
 from leveret.dashboard.health import Late, Recent, health
 
 NOW = 1_797_854_400_000

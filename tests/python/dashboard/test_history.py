@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from leveret._admin.workers import WorkerReport
+from leveret._admin.queues.workers import WorkerReport
 from leveret.dashboard.health import health
 from leveret.dashboard.history import BOUNDS, SPANS, History, open_history, percentile
 

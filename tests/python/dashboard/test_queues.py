@@ -6,8 +6,8 @@ import time
 from typing import TYPE_CHECKING, Any
 
 import leveret
-from leveret._admin.queue_totals import Queues
-from leveret._admin.queues import known_queues
+from leveret._admin.queues.listing import known_queues
+from leveret._admin.queues.totals import Queues
 from leveret._tasks.publishing import connection_of
 
 if TYPE_CHECKING:

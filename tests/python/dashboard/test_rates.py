@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from leveret._admin.queues import QueueStats
-from leveret._admin.workers import WorkerReport
+from leveret._admin.queues.listing import QueueStats
+from leveret._admin.queues.workers import WorkerReport
 from leveret.dashboard.rates import Rates
 
 START = 1_797_854_400_000

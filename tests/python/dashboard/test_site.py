@@ -10,7 +10,7 @@ from urllib.parse import quote
 import leveret
 import leveret.dashboard
 import pytest
-from leveret._admin.workers import WorkerReport, reports
+from leveret._admin.queues.workers import WorkerReport, reports
 from leveret._tasks.publishing import connection_of
 from leveret.dashboard.history import History, now_ms
 from support.dashboard_requests import ask

@@ -9,8 +9,8 @@ import threading
 import leveret
 import pytest
 from leveret import _core
-from leveret._admin.diagnose import why
-from leveret._admin.lookup import find_job
+from leveret._admin.jobs.diagnose import why
+from leveret._admin.jobs.lookup import find_job
 from leveret._jobs.states import UNFINISHED
 from leveret._tasks.publishing import connection_of
 from support.processes import until

@@ -9,7 +9,7 @@ import leveret
 import psycopg
 import pytest
 from leveret import _core
-from leveret._admin.diagnose import why
+from leveret._admin.jobs.diagnose import why
 from leveret._jobs.watch import Watch
 from leveret._tasks.publishing import connection_of
 from support.processes import until

@@ -7,7 +7,7 @@ from decimal import Decimal
 import leveret
 import pytest
 from leveret import at_most
-from leveret._admin.purge import purge
+from leveret._admin.actions.purge import purge
 from leveret._tasks.publishing import connection_of
 from leveret.testing import Engine
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import leveret
 import pytest
 from leveret import _core, cron
-from leveret._admin.pauses import PURGED
+from leveret._admin.actions.pauses import PURGED
 from leveret._tasks.publishing import connection_of
 from leveret.errors import BrokerUnavailable, NotFound
 from leveret.schedules import scheduler

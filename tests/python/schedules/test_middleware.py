@@ -10,7 +10,7 @@ from typing import Any
 import leveret
 import pytest
 from leveret import cron
-from leveret._admin.retention import OldDead
+from leveret._admin.actions.retention import OldDead
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.schedule import application_of
 from leveret._types.reference_codec import decode_line

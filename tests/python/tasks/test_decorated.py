@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import leveret
 import pytest
-from leveret._admin.calls import parameters_of
+from leveret._admin.jobs.calls import parameters_of
 
 
 def with_session(function):

@@ -14,7 +14,7 @@ import numpy.typing as npt
 import pydantic
 import pytest
 from leveret import _core
-from leveret._admin.jobs import browse
+from leveret._admin.jobs.stored import browse
 from leveret._tasks.publishing import connection_of
 from leveret._types.equality import is_same
 

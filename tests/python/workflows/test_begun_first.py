@@ -5,7 +5,7 @@ from __future__ import annotations
 import leveret
 import pytest
 from leveret import at_most
-from leveret._admin.limits import longest_waits
+from leveret._admin.limits.listing import longest_waits
 from leveret._tasks.publishing import connection_of
 from leveret.testing import Engine
 

@@ -9,9 +9,9 @@ from itertools import product
 import anyio
 import leveret
 import pytest
-from leveret._admin.diagnose import why
-from leveret._admin.search import Filter
-from leveret._admin.waiting_jobs import cancel_matching
+from leveret._admin.actions.waiting_jobs import cancel_matching
+from leveret._admin.jobs.diagnose import why
+from leveret._admin.jobs.search import Filter
 from leveret._base.clock import now
 from leveret._tasks.publishing import connection_of
 from leveret._workflows.asyncio_support import interface

@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 import leveret
 import pytest
 from leveret import current_job
-from leveret._admin.steps import steps_gate, steps_of
+from leveret._admin.jobs.steps import steps_gate, steps_of
 from leveret._base.clock import told_by
 from leveret._tasks.publishing import connection_of
 from leveret._workflows.journal.journal import Journal

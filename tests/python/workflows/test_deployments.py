@@ -13,7 +13,7 @@ from datetime import date
 import leveret
 import pytest
 from leveret import current_job
-from leveret._admin.diagnose import why
+from leveret._admin.jobs.diagnose import why
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
 from leveret._workflows.journal.versions import Version

@@ -11,8 +11,8 @@ from datetime import date, timedelta
 import leveret
 import pytest
 from leveret import at_most, current_job
-from leveret._admin.diagnose import why
-from leveret._admin.waiting_jobs import run_now
+from leveret._admin.actions.waiting_jobs import run_now
+from leveret._admin.jobs.diagnose import why
 from leveret._jobs.steps_format import FAILED, STEP
 from leveret._tasks.publishing import connection_of
 from leveret._workflows.children import groups

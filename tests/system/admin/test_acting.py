@@ -4,9 +4,9 @@ import json
 
 import leveret
 import pytest
-from leveret._admin.lookup import find_job
-from leveret._admin.stacks import find_stack
-from leveret._admin.workers import workers
+from leveret._admin.jobs.lookup import find_job
+from leveret._admin.jobs.stacks import find_stack
+from leveret._admin.queues.workers import workers
 from leveret._tasks.publishing import connection_of
 from leveret.errors import JobDead, TimedOut, Unsupported
 from support.processes import PATIENCE, Worker, until

@@ -5,9 +5,9 @@ from contextlib import closing
 
 import leveret.dashboard
 import pytest
-from leveret._admin.diagnose import why
-from leveret._admin.lookup import find_job
-from leveret._admin.result_cap import read_cap, set_cap
+from leveret._admin.jobs.diagnose import why
+from leveret._admin.jobs.lookup import find_job
+from leveret._admin.jobs.result_cap import read_cap, set_cap
 from support.dashboard_requests import ask
 from support.processes import PATIENCE, until
 from system.jobs.test_retention import MIB, site  # noqa: F401 - a fixture

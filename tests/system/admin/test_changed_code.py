@@ -6,7 +6,7 @@ import json
 
 import leveret
 import pytest
-from leveret._admin.waiting_jobs import run_now
+from leveret._admin.actions.waiting_jobs import run_now
 from support.processes import PATIENCE, until
 from support.processes import leveret as command
 from support.store_site import open_site

@@ -13,9 +13,10 @@ import leveret.dashboard
 import pika
 import psycopg
 import pytest
-from leveret._admin import lookup, waiting_jobs
-from leveret._admin.dead_jobs import Selection
-from leveret._admin.search import Filter
+from leveret._admin.actions import waiting_jobs
+from leveret._admin.actions.dead_jobs import Selection
+from leveret._admin.jobs import lookup
+from leveret._admin.jobs.search import Filter
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import Spec
 from leveret.cli import main

@@ -12,8 +12,8 @@ import leveret
 import leveret.dashboard
 import pika
 import pytest
-from leveret._admin import waiting_jobs
-from leveret._admin.search import Filter
+from leveret._admin.actions import waiting_jobs
+from leveret._admin.jobs.search import Filter
 from leveret._base import long_action
 from leveret._base.long_action import LongAction
 from leveret._core import Client

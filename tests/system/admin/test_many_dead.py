@@ -15,9 +15,9 @@ import leveret
 import pika
 import pytest
 from leveret import _core
-from leveret._admin.dead_jobs import Selection, count_dead, dead_with_id, list_dead
-from leveret._admin.lookup import find_job
-from leveret._admin.search import Filter, Search, find_jobs
+from leveret._admin.actions.dead_jobs import Selection, count_dead, dead_with_id, list_dead
+from leveret._admin.jobs.lookup import find_job
+from leveret._admin.jobs.search import Filter, Search, find_jobs
 from leveret._tasks.publishing import connection_of
 from support.amqp_proxy import DELIVER, GET_OK, AmqpProxy
 from support.paths import ROOT

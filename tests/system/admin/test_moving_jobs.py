@@ -4,9 +4,9 @@ import uuid
 
 import leveret
 import pytest
-from leveret._admin.erasing import choose
-from leveret._admin.search import Filter
-from leveret._admin.waiting_jobs import Matches, cancel_matching, count_matching
+from leveret._admin.actions.erasing import choose
+from leveret._admin.actions.waiting_jobs import Matches, cancel_matching, count_matching
+from leveret._admin.jobs.search import Filter
 from leveret._tasks.publishing import connection_of
 from support.processes import PATIENCE, until
 

@@ -7,12 +7,12 @@ import uuid
 import leveret
 import pika
 import pytest
-from leveret._admin import permits
-from leveret._admin.diagnose import why
-from leveret._admin.lookup import find_job
-from leveret._admin.purge import purge
-from leveret._admin.search import Filter, find_jobs
-from leveret._admin.steps import children_of, steps_of
+from leveret._admin.actions.purge import purge
+from leveret._admin.jobs.diagnose import why
+from leveret._admin.jobs.lookup import find_job
+from leveret._admin.jobs.search import Filter, find_jobs
+from leveret._admin.jobs.steps import children_of, steps_of
+from leveret._admin.limits import permits
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _gates_check
 from support.processes import Worker, until

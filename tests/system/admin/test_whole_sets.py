@@ -7,9 +7,9 @@ import threading
 import leveret
 import pytest
 from leveret import at_most
-from leveret._admin import waiting_jobs
-from leveret._admin.purge import purge
-from leveret._admin.search import Filter
+from leveret._admin.actions import waiting_jobs
+from leveret._admin.actions.purge import purge
+from leveret._admin.jobs.search import Filter
 from leveret._base import long_action
 from leveret._core import Client
 from leveret._jobs import cancelling

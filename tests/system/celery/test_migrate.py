@@ -226,7 +226,7 @@ def test_a_job_that_becomes_due_during_the_way_back_returns_once(site_on):
     site.add(
         "new",
         """
-from leveret._admin.waiting_jobs import run_now
+from leveret._admin.actions.waiting_jobs import run_now
 from leveret.celery._migrate import back
 def messages(client, queue, state, read=back.messages, **more):
     yield from read(client, queue, state, **more)

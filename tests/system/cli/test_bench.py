@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import leveret as package
 import pytest
-from leveret._admin.queues import QueueStats
+from leveret._admin.queues.listing import QueueStats
 from leveret.cli._bench_python import problem
 from support.processes import LEVERET, PATIENCE, Worker, leveret
 

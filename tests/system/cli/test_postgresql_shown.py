@@ -10,12 +10,12 @@ from urllib.request import urlopen
 import leveret as library
 import pytest
 from leveret import _core, dashboard
-from leveret._admin import diagnose
 from leveret._admin.brokers import kind_of
-from leveret._admin.lookup import find_job
-from leveret._admin.queue_totals import Queues
-from leveret._admin.queues import list_queues
-from leveret._admin.workers import workers
+from leveret._admin.jobs import diagnose
+from leveret._admin.jobs.lookup import find_job
+from leveret._admin.queues.listing import list_queues
+from leveret._admin.queues.totals import Queues
+from leveret._admin.queues.workers import workers
 from leveret._tasks.publishing import connection_of
 from leveret.cli.queues import queue_columns
 from support.postgresql_server import new_schema

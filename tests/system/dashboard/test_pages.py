@@ -12,7 +12,7 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from leveret._admin.workers import WorkerReport
+from leveret._admin.queues.workers import WorkerReport
 from leveret.dashboard.history import BOUNDS, History, now_ms
 from playwright.sync_api import expect, sync_playwright
 from support.paths import ROOT

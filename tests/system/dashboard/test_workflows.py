@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 import leveret
 import leveret.dashboard
 import pytest
-from leveret._admin import steps
+from leveret._admin.jobs import steps
 from leveret._tasks.publishing import connection_of
 from leveret.testing import Engine
 from support.dashboard_requests import ask

@@ -8,8 +8,8 @@ from decimal import Decimal
 
 import leveret
 import pytest
-from leveret._admin.purge import purge
-from leveret._admin.queues import known_queues
+from leveret._admin.actions.purge import purge
+from leveret._admin.queues.listing import known_queues
 from leveret._tasks.publishing import connection_of
 from support.database import run_sql
 from support.processes import PATIENCE, until

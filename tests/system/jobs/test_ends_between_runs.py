@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 
 import leveret
 import pytest
-from leveret._admin.diagnose import why
-from leveret._admin.lookup import find_job
+from leveret._admin.jobs.diagnose import why
+from leveret._admin.jobs.lookup import find_job
 from leveret._jobs.last_start import last_start
 from leveret._tasks.publishing import connection_of
 from leveret.testing import Engine

@@ -6,7 +6,7 @@ import uuid
 
 import leveret
 import pytest
-from leveret._admin.search import Filter, find_jobs
+from leveret._admin.jobs.search import Filter, find_jobs
 from leveret._tasks.publishing import connection_of
 from support.processes import leveret as command
 from support.processes import until

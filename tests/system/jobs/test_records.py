@@ -6,8 +6,8 @@ import uuid
 
 import leveret
 import pytest
-from leveret._admin.lookup import find_job
-from leveret._admin.records import note_start
+from leveret._admin.jobs.lookup import find_job
+from leveret._admin.jobs.records import note_start
 from leveret._tasks.publishing import connection_of
 from support.processes import leveret as command
 from support.processes import until

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import leveret
 import pytest
-from leveret._admin.result_cap import read_cap, set_cap
+from leveret._admin.jobs.result_cap import read_cap, set_cap
 from leveret._monitoring.broker_metrics import Reader
 from leveret._tasks.publishing import connection_of
 from leveret.cli import doctor

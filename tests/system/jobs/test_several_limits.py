@@ -9,7 +9,7 @@ import uuid
 import leveret
 import pytest
 from leveret import at_most
-from leveret._admin.limits import find_limits, longest_waits
+from leveret._admin.limits.listing import find_limits, longest_waits
 from leveret._tasks.publishing import connection_of
 from support.compiled import compiled
 from support.paths import PLUGINS, ROOT

@@ -9,7 +9,7 @@ import uuid
 
 import leveret
 import pytest
-from leveret._admin.purge import purge
+from leveret._admin.actions.purge import purge
 from leveret._tasks.publishing import connection_of
 from support.processes import PATIENCE, until
 

@@ -9,7 +9,7 @@ import leveret
 import psycopg
 import pytest
 from leveret import _core
-from leveret._admin.waiting_jobs import run_now
+from leveret._admin.actions.waiting_jobs import run_now
 from leveret._tasks.publishing import connection_of
 from support.paths import APPS
 from support.processes import PATIENCE, Worker, until

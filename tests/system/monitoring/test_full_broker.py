@@ -12,9 +12,9 @@ from urllib.parse import quote
 import leveret
 import pytest
 from leveret import _core
-from leveret._admin.diagnose import why
-from leveret._admin.limits import find_limits, longest_waits
-from leveret._admin.lookup import look_up
+from leveret._admin.jobs.diagnose import why
+from leveret._admin.jobs.lookup import look_up
+from leveret._admin.limits.listing import find_limits, longest_waits
 from leveret._tasks.publishing import connection_of
 from leveret.dashboard.broker import Broker
 from leveret.dashboard.cache import Shared

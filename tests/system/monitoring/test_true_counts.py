@@ -12,9 +12,9 @@ import leveret as package
 import pika
 import pytest
 from leveret import _core
-from leveret._admin.causes import cause_of
-from leveret._admin.diagnose import why
-from leveret._admin.workers import reports, workers
+from leveret._admin.jobs.causes import cause_of
+from leveret._admin.jobs.diagnose import why
+from leveret._admin.queues.workers import reports, workers
 from leveret._monitoring.broker_metrics import Reader
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _unread_check

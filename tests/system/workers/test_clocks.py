@@ -9,7 +9,7 @@ from contextlib import ExitStack
 
 import leveret
 import pytest
-from leveret._admin.diagnose import why
+from leveret._admin.jobs.diagnose import why
 from leveret._tasks.publishing import connection_of
 from support.processes import Worker, until
 

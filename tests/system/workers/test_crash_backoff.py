@@ -9,7 +9,7 @@ from pathlib import Path
 
 import leveret
 import pytest
-from leveret._admin.lookup import look_up
+from leveret._admin.jobs.lookup import look_up
 from leveret._tasks.publishing import connection_of
 from support.processes import LEVERET, PATIENCE
 

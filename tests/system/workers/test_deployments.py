@@ -14,7 +14,7 @@ import leveret
 import pika
 import pytest
 from leveret._admin.deployment_check import DeploymentCheck
-from leveret._admin.jobs import messages
+from leveret._admin.jobs.stored import messages
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _unread_check
 from leveret.schedules.scheduler import Scheduler

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import leveret
 import pytest
-from leveret._admin.workers import workers
+from leveret._admin.queues.workers import workers
 from leveret._tasks.publishing import connection_of
 from support.processes import PATIENCE, Broker, Worker, until
 

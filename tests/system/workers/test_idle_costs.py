@@ -9,8 +9,8 @@ import urllib.request
 
 import leveret
 import pytest
-from leveret._admin.queue_totals import Queues
-from leveret._admin.queues import known_queues
+from leveret._admin.queues.listing import known_queues
+from leveret._admin.queues.totals import Queues
 from support.effects import Effects
 from support.ports import free_port
 from support.processes import Broker, Worker, python, until

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from leveret import _core
-from leveret._admin.jobs import messages
-from leveret._admin.queues import known_queues
-from leveret._admin.workers import workers
+from leveret._admin.jobs.stored import messages
+from leveret._admin.queues.listing import known_queues
+from leveret._admin.queues.workers import workers
 from leveret._base.job_ids import made_at, shown_id
 from leveret._base.queue_names import is_suspects, main_queue
 from leveret._jobs.states import FINISHED

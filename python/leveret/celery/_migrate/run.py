@@ -14,8 +14,8 @@ import msgspec
 
 from leveret import _core
 from leveret._admin.brokers import file_of
+from leveret._admin.queues.workers import workers
 from leveret._admin.wording import counted
-from leveret._admin.workers import workers
 from leveret._tasks.publishing import connection_of
 from leveret.celery._flows import PASSING
 from leveret.celery._loading import import_tasks

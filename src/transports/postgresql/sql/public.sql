@@ -114,7 +114,7 @@ SELECT w ->> 'name' AS name, w ->> 'host' AS host, as_number(w ->> 'pid') AS pid
 FROM renewed_report r, as_json(r.body) w
 WHERE r.kind = 'worker' AND as_time(r.expires) > statement_timestamp() AND w ->> 'state' <> 'stopped';
 
--- Counts jobs without reading their lines. It divides those that workers have as python/leveret/_admin/queue_stats.py does.
+-- Counts jobs without reading their lines. It divides those that workers have as python/leveret/_admin/queues/stats.py does.
 CREATE OR REPLACE VIEW queues AS
 WITH live AS MATERIALIZED (
   SELECT w, ARRAY(SELECT main_queue(q #>> '{}') FROM jsonb_path_query(w, '$.queues[*]') q) AS queues

@@ -1,6 +1,6 @@
 /// Notices that a dead queue drops its oldest jobs, as it does under a policy with max-length. AMQP shows no policies,
 /// so this counts the queue before and after a worker adds to it. A loss leads to a warning and to a fact, for
-/// python/leveret/_admin/losses.py. Used on the I/O thread only.
+/// python/leveret/_admin/queues/losses.py. Used on the I/O thread only.
 #pragma once
 
 #include <cstdint>

@@ -1,5 +1,5 @@
-/// Notes in facts which queues exist, for python/leveret/_admin/queue_notes.py. AMQP cannot list queues, and the broker
-/// logs an error for each question about a missing one. Used on the I/O thread only.
+/// Notes in facts which queues exist, for python/leveret/_admin/queues/notes.py. AMQP cannot list queues, and the
+/// broker logs an error for each question about a missing one. Used on the I/O thread only.
 ///
 /// A program notes the queues that it creates. A worker also notes those that it reads, which an older version may have
 /// created. A note that cannot be written is no error.

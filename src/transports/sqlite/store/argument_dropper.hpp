@@ -10,7 +10,7 @@
 
 namespace leveret::core::sqlite {
 
-/// Has the `state` of the dropper. results.sql and python/leveret/_admin/result_cap.py repeat it.
+/// Has the `state` of the dropper. results.sql and python/leveret/_admin/jobs/result_cap.py repeat it.
 inline constexpr const char* kDroppedArgumentsKey = "dropped arguments";
 
 /// For one step in a transaction. Throws database_error.

@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from leveret._admin.jobs import STATES
+from leveret._admin.jobs.stored import STATES
 from leveret._base.queue_names import main_queue
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from leveret._admin.workers import WorkerReport
+    from leveret._admin.queues.workers import WorkerReport
 
 
 @dataclass(frozen=True)

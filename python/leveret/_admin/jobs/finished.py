@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from leveret import _core
-from leveret._admin.calls import part_of
-from leveret._admin.jobs import Job, job_of, sent
+from leveret._admin.jobs.calls import part_of
+from leveret._admin.jobs.stored import Job, job_of, sent
 from leveret._base.clock import now
 from leveret._base.job_ids import is_made, made_at
 from leveret._base.queue_names import main_queue
@@ -22,7 +22,7 @@ from leveret._jobs.states import FINAL, UNSEEN
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator
 
-    from leveret._admin.job_filter import Filter
+    from leveret._admin.jobs.job_filter import Filter
     from leveret._core import Client, JobView
 
 _AT_ONCE = 100

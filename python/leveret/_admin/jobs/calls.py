@@ -19,7 +19,7 @@ from leveret._types.objects import MOST_CLASSES
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
-    from leveret._admin.jobs import Job
+    from leveret._admin.jobs.stored import Job
 
 _NAMED = re.compile(r"\s*(\w+)\s*=\s*(\S.*?)\s*")
 _BREAK = r"[^a-z0-9.@-]"

@@ -10,7 +10,7 @@ from leveret._jobs.steps_format import RETURNED, VERSION, VERSIONS, entries, rea
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from leveret._admin.jobs import Job
+    from leveret._admin.jobs.stored import Job
     from leveret._core import Client
 
 

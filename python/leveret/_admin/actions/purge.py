@@ -6,8 +6,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from leveret import _core
-from leveret._admin.pauses import note_purged
-from leveret._admin.queues import family, maybe, side_queues
+from leveret._admin.actions.pauses import note_purged
+from leveret._admin.queues.listing import family, maybe, side_queues
 from leveret._base.errors import NotFound
 from leveret._base.long_action import LongAction
 from leveret._base.queue_names import dead_queue, is_suspects, suspects_queue

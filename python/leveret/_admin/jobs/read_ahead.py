@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING, Any, cast
 
-from leveret._admin.queues import QueueStats, has_some
+from leveret._admin.queues.listing import QueueStats, has_some
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

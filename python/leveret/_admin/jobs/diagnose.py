@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.structs import replace
 
 from leveret import _core
-from leveret._admin.jobs import NEVER, Job, browse
-from leveret._admin.limits import in_other_lines, key_at, span
-from leveret._admin.lookup import CUT_SHORT, hook_errors, look_up
-from leveret._admin.pauses import paused_queues
-from leveret._admin.queue_notes import notes_of
-from leveret._admin.queues import known_queues, stats_of
-from leveret._admin.result_cap import with_drops
-from leveret._admin.steps import group_at, name_of_wait, unfinished_child
-from leveret._admin.versions import returned_until
+from leveret._admin.actions.pauses import paused_queues
+from leveret._admin.jobs.lookup import CUT_SHORT, hook_errors, look_up
+from leveret._admin.jobs.result_cap import with_drops
+from leveret._admin.jobs.steps import group_at, name_of_wait, unfinished_child
+from leveret._admin.jobs.stored import NEVER, Job, browse
+from leveret._admin.jobs.versions import returned_until
+from leveret._admin.limits.listing import in_other_lines, key_at, span
+from leveret._admin.queues.listing import known_queues, stats_of
+from leveret._admin.queues.notes import notes_of
+from leveret._admin.queues.worker_command import worker_command
+from leveret._admin.queues.workers import busy_readers, reported_job, workers
 from leveret._admin.wording import counted, first_of, joined
-from leveret._admin.worker_command import worker_command
-from leveret._admin.workers import busy_readers, reported_job, workers
 from leveret._base.clock import now
 from leveret._base.config import if_on_other_file
 from leveret._base.durations import duration
@@ -36,12 +36,12 @@ from leveret._jobs.steps_format import UNDOES, WOKEN
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from leveret._admin.jobs import Message, Outcome
-    from leveret._admin.limits import Key, Permit
-    from leveret._admin.pauses import PausedQueue
-    from leveret._admin.queues import QueueStats
-    from leveret._admin.steps import Group
-    from leveret._admin.workers import WorkerReport
+    from leveret._admin.actions.pauses import PausedQueue
+    from leveret._admin.jobs.steps import Group
+    from leveret._admin.jobs.stored import Message, Outcome
+    from leveret._admin.limits.listing import Key, Permit
+    from leveret._admin.queues.listing import QueueStats
+    from leveret._admin.queues.workers import WorkerReport
     from leveret._core import Client, JobView
     from leveret._jobs.ended_errors import EndedError
 

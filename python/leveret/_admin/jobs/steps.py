@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from leveret import _core
-from leveret._admin.jobs import for_people
+from leveret._admin.jobs.stored import for_people
 from leveret._base.clock import now
 from leveret._base.job_ids import shown_id
 from leveret._jobs.states import UNFINISHED

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from leveret import _core
-from leveret._admin.limit_keys import KeyType, key_text, key_type
-from leveret._admin.limits import key_of, limits_at
+from leveret._admin.limits.keys import KeyType, key_text, key_type
+from leveret._admin.limits.listing import key_of, limits_at
 from leveret._admin.wording import first_of
 from leveret._base.errors import NotFound, Unsupported
 from leveret._base.queue_names import STRICT

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from leveret import _core
-from leveret._admin.lines import jobs_in_lines, with_jobs_of
-from leveret._admin.search import Search
+from leveret._admin.jobs.search import Search
+from leveret._admin.limits.lines import jobs_in_lines, with_jobs_of
 from leveret._base.clock import now
 from leveret._base.job_ids import shown_id
 

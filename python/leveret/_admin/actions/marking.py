@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from leveret._admin.dead_jobs import Selection
-from leveret._admin.lookup import find_job
-from leveret._admin.search import Filter
+from leveret._admin.actions.dead_jobs import Selection
+from leveret._admin.jobs.lookup import find_job
+from leveret._admin.jobs.search import Filter
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import shown_id, split_id, uuid_as_text, with_slash
 from leveret._jobs.step_values import codec_of, returned_by

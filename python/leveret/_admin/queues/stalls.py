@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from leveret._admin.queues import Queue
-    from leveret._admin.workers import WorkerReport
+    from leveret._admin.queues.listing import Queue
+    from leveret._admin.queues.workers import WorkerReport
 
 _LONGEST_GAP = 180.0
 """Seconds between two looks beyond which a worker may have come and gone unseen."""

@@ -9,9 +9,9 @@ from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from leveret import _core
-from leveret._admin.jobs import DeadJob, page_for_all
-from leveret._admin.queues import stats_of
-from leveret._admin.workers import reports
+from leveret._admin.jobs.stored import DeadJob, page_for_all
+from leveret._admin.queues.listing import stats_of
+from leveret._admin.queues.workers import reports
 from leveret._base import clock
 from leveret._base.queue_names import ordered_queue
 from leveret._tasks.publishing import connection_of

@@ -12,12 +12,12 @@ import time
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from leveret._admin.brokers import is_in_process
-from leveret._admin.finished import capped_jobs, jobs_without_record, recorded_jobs, steps_without_record
-from leveret._admin.job_filter import filter_of_arguments, undecided_text
-from leveret._admin.lookup import has_place
-from leveret._admin.queues import has_some, known_queues
-from leveret._admin.search import Filter, all_jobs
-from leveret._admin.unfinished import unfinished_jobs
+from leveret._admin.jobs.finished import capped_jobs, jobs_without_record, recorded_jobs, steps_without_record
+from leveret._admin.jobs.job_filter import filter_of_arguments, undecided_text
+from leveret._admin.jobs.lookup import has_place
+from leveret._admin.jobs.search import Filter, all_jobs
+from leveret._admin.jobs.unfinished import unfinished_jobs
+from leveret._admin.queues.listing import has_some, known_queues
 from leveret._admin.wording import counted, first_of
 from leveret._base.clock import now
 from leveret._base.errors import NotFound, Unsupported

@@ -7,10 +7,19 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from leveret._admin.queue_notes import notes_of
-from leveret._admin.queue_stats import with_held_jobs
-from leveret._admin.queues import Queue, QueueStats, beside, known_queues, maybe, oldest_wait, side_queues, with_pauses
-from leveret._admin.workers import WorkerReport, busy_readers
+from leveret._admin.queues.listing import (
+    Queue,
+    QueueStats,
+    beside,
+    known_queues,
+    maybe,
+    oldest_wait,
+    side_queues,
+    with_pauses,
+)
+from leveret._admin.queues.notes import notes_of
+from leveret._admin.queues.stats import with_held_jobs
+from leveret._admin.queues.workers import WorkerReport, busy_readers
 from leveret._base.errors import NotFound
 from leveret._base.queue_names import as_reported, is_side_queue, is_suspects, main_queue
 

@@ -13,14 +13,14 @@ import time
 from itertools import dropwhile, islice, takewhile
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from leveret._admin.calls import contains, part_of
-from leveret._admin.finished import Record, jobs_of, record_pages
-from leveret._admin.job_filter import Filter as Filter  # noqa: PLC0414 - others import it from here
-from leveret._admin.jobs import NEWEST, STATES, Job, Message, job_of, messages, page_for_all, records
-from leveret._admin.lookup import has_place
-from leveret._admin.queues import QueueStats, has_some, known_queues
-from leveret._admin.read_ahead import ahead
-from leveret._admin.versions import of_version
+from leveret._admin.jobs.calls import contains, part_of
+from leveret._admin.jobs.finished import Record, jobs_of, record_pages
+from leveret._admin.jobs.job_filter import Filter as Filter  # noqa: PLC0414 - others import it from here
+from leveret._admin.jobs.lookup import has_place
+from leveret._admin.jobs.read_ahead import ahead
+from leveret._admin.jobs.stored import NEWEST, STATES, Job, Message, job_of, messages, page_for_all, records
+from leveret._admin.jobs.versions import of_version
+from leveret._admin.queues.listing import QueueStats, has_some, known_queues
 from leveret._admin.wording import joined
 from leveret._base.errors import Unsupported
 from leveret._base.queue_names import main_queue

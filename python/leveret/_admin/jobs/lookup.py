@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import msgspec
 
-from leveret._admin.jobs import NEVER, DeadJob, Job, Message, Outcome, for_people, job_of, read_messages, sent
-from leveret._admin.queues import QueueStats, family, has_some, known_queues, maybe
-from leveret._admin.read_ahead import ahead
-from leveret._admin.result_cap import with_drops
-from leveret._admin.steps import parent_of, steps_gate
+from leveret._admin.jobs.read_ahead import ahead
+from leveret._admin.jobs.result_cap import with_drops
+from leveret._admin.jobs.steps import parent_of, steps_gate
+from leveret._admin.jobs.stored import NEVER, DeadJob, Job, Message, Outcome, for_people, job_of, read_messages, sent
+from leveret._admin.queues.listing import QueueStats, family, has_some, known_queues, maybe
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import is_made, shown_id
 from leveret._core import ActionProgress

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from leveret._admin.brokers import is_in_process
-from leveret._admin.workers import WorkerReport, workers
+from leveret._admin.queues.workers import WorkerReport, workers
 from leveret._base.errors import Error
 from leveret._base.queue_names import is_notice
 from leveret._tasks.publishing import connection_of

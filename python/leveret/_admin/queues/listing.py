@@ -9,12 +9,12 @@ from itertools import count, takewhile
 from typing import TYPE_CHECKING, Any
 
 from leveret import _core
-from leveret._admin.jobs import browse, sent
-from leveret._admin.pauses import paused_queues
-from leveret._admin.queue_notes import notes_of
-from leveret._admin.queue_stats import QueueStats as QueueStats  # noqa: PLC0414 - others import it from here
-from leveret._admin.queue_stats import with_held_jobs
-from leveret._admin.workers import workers
+from leveret._admin.actions.pauses import paused_queues
+from leveret._admin.jobs.stored import browse, sent
+from leveret._admin.queues.notes import notes_of
+from leveret._admin.queues.stats import QueueStats as QueueStats  # noqa: PLC0414 - others import it from here
+from leveret._admin.queues.stats import with_held_jobs
+from leveret._admin.queues.workers import workers
 from leveret._base.errors import NotFound
 from leveret._base.queue_names import (
     STRICT,

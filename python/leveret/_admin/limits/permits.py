@@ -6,11 +6,11 @@ import time
 from typing import TYPE_CHECKING
 
 from leveret import _core
-from leveret._admin.jobs import DeadJob
-from leveret._admin.limits import LimitInfo, Permit, key_at, keys
-from leveret._admin.pauses import paused_queues
-from leveret._admin.queues import maybe
-from leveret._admin.workers import workers
+from leveret._admin.actions.pauses import paused_queues
+from leveret._admin.jobs.stored import DeadJob
+from leveret._admin.limits.listing import LimitInfo, Permit, key_at, keys
+from leveret._admin.queues.listing import maybe
+from leveret._admin.queues.workers import workers
 from leveret._base.job_ids import shown_id
 from leveret._base.queue_names import main_queue, suspects_queue
 

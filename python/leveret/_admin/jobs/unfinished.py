@@ -12,10 +12,10 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from leveret import _core
-from leveret._admin.jobs import Job, Message, messages, read_messages
-from leveret._admin.lookup import has_place
-from leveret._admin.queues import has_some, known_queues
-from leveret._admin.versions import of_version
+from leveret._admin.jobs.lookup import has_place
+from leveret._admin.jobs.stored import Job, Message, messages, read_messages
+from leveret._admin.jobs.versions import of_version
+from leveret._admin.queues.listing import has_some, known_queues
 from leveret._base.job_ids import is_made
 from leveret._base.queue_names import is_notice, main_queue
 from leveret._jobs.states import UNFINISHED
@@ -23,7 +23,7 @@ from leveret._jobs.states import UNFINISHED
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from leveret._admin.search import Filter
+    from leveret._admin.jobs.search import Filter
     from leveret._base.long_action import LongAction
     from leveret._core import Client
 

@@ -11,12 +11,12 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from leveret import _core
-from leveret._admin.jobs import NEWEST, DeadJob, page_for_all, records
-from leveret._admin.queues import QueueStats, family, has_some, known_queues, queues_to_search
-from leveret._admin.read_ahead import ahead
-from leveret._admin.search import Filter, Search, dead_records
-from leveret._admin.steps import awaited, dead_children
-from leveret._admin.versions import of_version
+from leveret._admin.jobs.read_ahead import ahead
+from leveret._admin.jobs.search import Filter, Search, dead_records
+from leveret._admin.jobs.steps import awaited, dead_children
+from leveret._admin.jobs.stored import NEWEST, DeadJob, page_for_all, records
+from leveret._admin.jobs.versions import of_version
+from leveret._admin.queues.listing import QueueStats, family, has_some, known_queues, queues_to_search
 from leveret._base.errors import NotFound
 from leveret._base.long_action import LongAction
 from leveret._base.queue_names import main_queue, without_suspects

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 import msgspec
 
 from leveret import _core
-from leveret._admin.lines import blockers
+from leveret._admin.limits.lines import blockers
 from leveret._base.job_ids import is_made, made_at
 from leveret._jobs.steps_format import WOKEN
 

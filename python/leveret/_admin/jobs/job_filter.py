@@ -7,9 +7,9 @@ import re
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
-from leveret._admin.calls import contains, is_meant, is_named, may_contain
-from leveret._admin.causes import cause_of
-from leveret._admin.jobs import STATES, DeadJob, Job, Message, sent
+from leveret._admin.jobs.calls import contains, is_meant, is_named, may_contain
+from leveret._admin.jobs.causes import cause_of
+from leveret._admin.jobs.stored import STATES, DeadJob, Job, Message, sent
 from leveret._admin.wording import counted, first_of
 from leveret._base.job_ids import shown_id
 from leveret._jobs.states import FINAL

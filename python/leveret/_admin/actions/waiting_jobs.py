@@ -6,9 +6,9 @@ import re
 from typing import TYPE_CHECKING, NamedTuple
 
 from leveret import _core
-from leveret._admin.jobs import NEVER, Job, Message, sent
-from leveret._admin.lookup import has_place, look_up
-from leveret._admin.unfinished import Unfinished, unfinished_jobs
+from leveret._admin.jobs.lookup import has_place, look_up
+from leveret._admin.jobs.stored import NEVER, Job, Message, sent
+from leveret._admin.jobs.unfinished import Unfinished, unfinished_jobs
 from leveret._admin.wording import counted
 from leveret._base.errors import NotFound, Unsupported
 from leveret._base.long_action import LongAction
@@ -20,7 +20,7 @@ from leveret._workflows.children.descendants import ancestors, generations, spar
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from leveret._admin.search import Filter
+    from leveret._admin.jobs.search import Filter
     from leveret._core import Client
 
 _PAGE = 1000

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from leveret._admin.lookup import look_up
-from leveret._admin.workers import reported_job, workers
+from leveret._admin.jobs.lookup import look_up
+from leveret._admin.queues.workers import reported_job, workers
 from leveret._base.clock import monotonic
 from leveret._base.errors import NotFound, TimedOut, Unsupported
 from leveret._jobs.states import FINISHED

@@ -1,0 +1,1 @@
+"""The limits of a broker, their keys, numbers and permits."""

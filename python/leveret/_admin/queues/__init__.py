@@ -1,0 +1,1 @@
+"""The queues of a broker, their counts and their workers."""
