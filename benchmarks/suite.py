@@ -54,32 +54,32 @@ HEADINGS = ("", "version", "median", "best", "spread", "ratio", "CPU s per milli
 MARK = "<!-- measured by benchmarks/suite.py -->"
 sys.path.insert(0, str(ROOT / "tests"))
 
-import around_part  # noqa: E402 - beside this file
 import budget  # noqa: E402 - the same
 import bulk  # noqa: E402 - the same
-import calls_part  # noqa: E402 - the same
-import celery_part  # noqa: E402 - the same
-import fleet_part  # noqa: E402 - the same
-import full_part  # noqa: E402 - the same
-import guest_part  # noqa: E402 - the same
-import keys_part  # noqa: E402 - the same
-import latency_part  # noqa: E402 - the same
-import limits_part  # noqa: E402 - the same
-import loading_part  # noqa: E402 - the same
-import memory_part  # noqa: E402 - the same
-import page_part  # noqa: E402 - the same
-import peers_part  # noqa: E402 - the same
-import plain_part  # noqa: E402 - the same
-import postgresql_part  # noqa: E402 - the same
-import publish_part  # noqa: E402 - the same
-import results_part  # noqa: E402 - the same
-import scaling_part  # noqa: E402 - the same
-import sends_part  # noqa: E402 - the same
-import shards_part  # noqa: E402 - the same
-import snapshot_part  # noqa: E402 - the same
-import usual_part  # noqa: E402 - the same
 from environments import environment  # noqa: E402 - the same
 from measure import Row, machine  # noqa: E402 - the same
+from parts import celery as celery_part  # noqa: E402 - the same
+from parts import full as full_part  # noqa: E402 - the same
+from parts import guest as guest_part  # noqa: E402 - the same
+from parts import keys as keys_part  # noqa: E402 - the same
+from parts import limits as limits_part  # noqa: E402 - the same
+from parts import loading as loading_part  # noqa: E402 - the same
+from parts import memory as memory_part  # noqa: E402 - the same
+from parts import postgresql as postgresql_part  # noqa: E402 - the same
+from parts import publish as publish_part  # noqa: E402 - the same
+from parts import sends as sends_part  # noqa: E402 - the same
+from parts import shards as shards_part  # noqa: E402 - the same
+from parts import snapshot as snapshot_part  # noqa: E402 - the same
+from parts import usual as usual_part  # noqa: E402 - the same
+from parts.around import part as around_part  # noqa: E402 - beside this file
+from parts.calls import part as calls_part  # noqa: E402 - the same
+from parts.fleet import part as fleet_part  # noqa: E402 - the same
+from parts.latency import part as latency_part  # noqa: E402 - the same
+from parts.page import part as page_part  # noqa: E402 - the same
+from parts.peers import part as peers_part  # noqa: E402 - the same
+from parts.plain import part as plain_part  # noqa: E402 - the same
+from parts.results import part as results_part  # noqa: E402 - the same
+from parts.scaling import part as scaling_part  # noqa: E402 - the same
 from support.rabbitmq_node import RabbitNode  # noqa: E402 - the tests' own node
 
 PARTS: dict[str, Callable[[RabbitNode, int, Callable[[str], None]], list[Row]]] = {

@@ -84,7 +84,7 @@ class Site:
         self._environment = {**os.environ, "PYTHONPATH": str(ROOT / "benchmarks"), "LEVERET_URL": self.url}
         if counted and not server:
             self._statements.touch()
-            counter = compiled(ROOT / "benchmarks/plain/statements.cpp", "-shared", "-fPIC", "-lsqlite3")
+            counter = compiled(ROOT / "benchmarks/parts/plain/statements.cpp", "-shared", "-fPIC", "-lsqlite3")
             self._environment |= {"LD_PRELOAD": counter, "STATEMENTS": str(self._statements)}
 
     @contextmanager
@@ -227,7 +227,7 @@ def workflows(broker: str, jobs: int = 300) -> list[Figure]:
                 for job in [tasks.stepper.send(10) for _ in range(count)]:
                     job.result(PATIENCE)
             ours = processor_seconds(site.servers) - before
-        command = [python, str(ROOT / "benchmarks/peers/dbos_peer.py"), site.url, str(site.servers[0]), str(jobs)]
+        command = [python, str(ROOT / "benchmarks/parts/peers/dbos_peer.py"), site.url, str(site.servers[0]), str(jobs)]
         theirs = answer_of(command, environ={**os.environ, "PYTHONPATH": str(ROOT / "benchmarks")})["seconds"]
     return [
         Figure("the server's processor seconds with DBOS", float(str(theirs))),

@@ -8,7 +8,7 @@ from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "benchmarks"))
 
-import full_part as part
+from parts import full as part
 
 
 @pytest.mark.nightly("fills two brokers")

@@ -7,7 +7,7 @@ from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "benchmarks"))
 
-import snapshot_part as part
+from parts import snapshot as part
 
 pytestmark = pytest.mark.nightly("measures")
 

@@ -7,8 +7,8 @@ from support.paths import ROOT
 
 sys.path[:0] = [str(ROOT / "benchmarks")]
 
-import calls_part  # noqa: E402 - beside the suite
 from measure import Row  # noqa: E402 - beside the suite
+from parts.calls import part as calls_part  # noqa: E402 - beside the suite
 
 
 @pytest.mark.nightly("starts workers")

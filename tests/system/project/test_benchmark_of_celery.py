@@ -7,9 +7,9 @@ from support.paths import ROOT
 
 sys.path[:0] = [str(ROOT / "benchmarks")]
 
-import celery_part  # noqa: E402 - beside the suite
 import measure  # noqa: E402 - beside the suite
-import peers_part  # noqa: E402 - beside the suite
+from parts import celery as celery_part  # noqa: E402 - beside the suite
+from parts.peers import part as peers_part  # noqa: E402 - beside the suite
 
 
 @pytest.mark.nightly("starts a worker and RabbitMQ")

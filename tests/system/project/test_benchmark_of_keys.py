@@ -7,7 +7,7 @@ from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "benchmarks"))
 
-import keys_part as part
+from parts import keys as part
 
 
 @pytest.mark.nightly("measures")

@@ -8,7 +8,7 @@ from support.rabbitmq_node import RabbitNode
 
 sys.path.insert(0, str(ROOT / "benchmarks"))
 
-import loading_part as part
+from parts import loading as part
 
 
 @pytest.mark.nightly("starts RabbitMQ and two workers with Django")

@@ -8,9 +8,9 @@ from support.rabbitmq_node import RabbitNode
 
 sys.path.insert(0, str(ROOT / "benchmarks"))
 
-import fleet_part as part
 import measure
 import suite
+from parts.fleet import part
 
 
 @pytest.mark.nightly("measures")

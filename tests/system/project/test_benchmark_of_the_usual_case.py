@@ -8,9 +8,9 @@ from support.paths import ROOT
 sys.path.insert(0, str(ROOT / "benchmarks"))
 
 import measure
-import peers_part
 import suite
-import usual_part as part
+from parts import usual as part
+from parts.peers import part as peers_part
 
 SMALL = part.Entry(part.OURS, part.SQLITE, 32)
 USUAL = part.RATES[part.USUAL]

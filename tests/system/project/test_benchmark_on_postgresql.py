@@ -6,10 +6,10 @@ from support.postgresql_server import PostgresServer
 
 sys.path.insert(0, str(ROOT / "benchmarks"))
 
-import guest_part
 import measure
-import postgresql_part as part
 import suite
+from parts import guest as guest_part
+from parts import postgresql as part
 
 
 @pytest.fixture(scope="module")

@@ -18,14 +18,14 @@ BENCHMARKS = ROOT / "benchmarks"
 sys.path[:0] = [str(BENCHMARKS), str(BENCHMARKS.parent / "tests")]
 
 import budget  # noqa: E402 - beside the suite
-import latency_part  # noqa: E402 - the same
-import limits_part  # noqa: E402 - the same
 import measure  # noqa: E402 - the same
-import memory_part  # noqa: E402 - the same
-import peers_part  # noqa: E402 - the same
-import scaling_part  # noqa: E402 - the same
-import sends_part  # noqa: E402 - the same
 import suite  # noqa: E402 - the same
+from parts import limits as limits_part  # noqa: E402 - the same
+from parts import memory as memory_part  # noqa: E402 - the same
+from parts import sends as sends_part  # noqa: E402 - the same
+from parts.latency import part as latency_part  # noqa: E402 - the same
+from parts.peers import part as peers_part  # noqa: E402 - the same
+from parts.scaling import part as scaling_part  # noqa: E402 - the same
 
 JOBS = 10_000
 

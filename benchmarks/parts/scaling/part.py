@@ -31,7 +31,7 @@ BACKLOGS = (10_000, 1_000_000, 10_000_000)
 MESSAGES = {"1 job": (1, 50_000), "10 jobs": (10, 200_000), "100 jobs": (100, 1_000_000)}
 """Jobs per message, and jobs per run."""
 WHOLE, WHOLE_JOBS = "64 KiB, as sent", (64 << 10) // JOB_BYTES
-FOLDER = Path(__file__).resolve().parent / "scaling"
+FOLDER = Path(__file__).resolve().parent
 STEPS_QUEUE = "bench-steps"
 STEPS = {1_000: 400_000, 10_000: 80_000, 100_000: 8_000, 1_000_000: 1_000}
 """Steps per C++ job (about 0.9 ns each), and jobs per run."""

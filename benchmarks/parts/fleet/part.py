@@ -15,10 +15,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from fleet_site import End, Site, System
 from measure import NotMeasuredError, Row
-from peers_part import DRAMATIQ
-from postgresql_part import PEERS
+from parts.fleet.fleet_site import End, Site, System
+from parts.peers.part import DRAMATIQ
+from parts.postgresql import PEERS
 from support.postgresql_server import PostgresServer
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from environments import python_and_version
 from measure import Contender, NotMeasuredError, Row, compare, last_lines, medians, running, sharing, wait_until
-from postgresql_part import PEERS, Entry, Round
+from parts.postgresql import PEERS, Entry, Round
 from support.postgresql_server import PostgresServer
 
 if TYPE_CHECKING:

@@ -16,7 +16,6 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from calls.work import SIZE, WAIT
 from environments import environment, version_in
 from measure import (
     LEVERET,
@@ -31,13 +30,14 @@ from measure import (
     running,
     wait_until,
 )
+from parts.calls.work import SIZE, WAIT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from support.rabbitmq_node import RabbitNode
 
-FOLDER = ROOT / "benchmarks/calls"
+FOLDER = ROOT / "benchmarks/parts/calls"
 PACKAGES = ["onnxruntime", "tokenizers>=1", "huggingface_hub", "celery", "celery-batches"]
 MARK = "<!-- batch tasks by benchmarks/suite.py -->"
 MODEL = "all-MiniLM-L6-v2"

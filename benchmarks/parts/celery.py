@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from measure import PYTHON, Contender, Row, compare
-from peers_part import PROCESSES, Peer, Round, Servers
+from parts.peers.part import PROCESSES, Peer, Round, Servers
 
 if TYPE_CHECKING:
     from collections.abc import Callable

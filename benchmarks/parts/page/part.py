@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from support.rabbitmq_node import RabbitNode
 
-SOURCES = Path(__file__).resolve().parent / "page"
+SOURCES = Path(__file__).resolve().parent
 THREADS = "4"
 FEW = 10_000
 """Jobs of a comparison with the thread pool built with -O0, which is slow."""
@@ -91,7 +91,7 @@ def measure(node: RabbitNode, rounds: int, say: Callable[[str], None]) -> list[R
     jobs = 2_000_000
     named = f"{jobs:,} jobs of 1,000 steps, computed, 4 threads, memory"
     loop = "the bare loop, -O2"
-    ours = Row("page", named, "leveret", leveret.__version__, "benchmarks/page/computed.py", jobs, reference=loop)
+    ours = Row("page", named, "leveret", leveret.__version__, "benchmarks/parts/page/computed.py", jobs, reference=loop)
     bare = Row("page", named, loop, "", f"g++ -O2; worker_sim computed {THREADS} {jobs}", jobs)
     computed = (PYTHON, str(SOURCES / "computed.py"), plugin, THREADS, str(jobs))
     contenders = [

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from support.rabbitmq_node import RabbitNode
 
-SOURCE = Path(__file__).resolve().parent / "plain/rabbitmq_c.cpp"
+SOURCE = Path(__file__).resolve().parent / "rabbitmq_c.cpp"
 PLAIN = "rabbitmq-c"
 BATCHED = 10_000_000
 SINGLE = 200_000

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
     from support.rabbitmq_node import RabbitNode
 
-FOLDER = Path(__file__).resolve().parent / "peers"
+FOLDER = Path(__file__).resolve().parent
 sys.path.insert(0, str(FOLDER))
 
 from drive import warm_ups  # noqa: E402 - in the peers' folder

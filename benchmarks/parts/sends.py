@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 import leveret
 from leveret._tasks.publishing import connection_of
 from measure import LEVERET, PYTHON, Contender, NotMeasuredError, Row, answer_of, compare, last_lines
-from peers_part import FOLDER, Effects, warm_ups
+from parts.peers.part import FOLDER, Effects, warm_ups
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -18,13 +18,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-import peers_part
-import postgresql_part
 import publish
 from environments import python_and_version
-from latency_part import percentile
 from measure import Contender, NotMeasuredError, Row, compare, last_lines, processor_seconds, running, sharing, tree
-from peers_part import CELERY, DRAMATIQ, HUEY, OURS, PROCESSES, TASKIQ, Peer
+from parts import postgresql as postgresql_part
+from parts.latency.part import percentile
+from parts.peers import part as peers_part
+from parts.peers.part import CELERY, DRAMATIQ, HUEY, OURS, PROCESSES, TASKIQ, Peer
 from support.amqp_proxy import AmqpProxy
 from support.postgresql_server import PostgresServer
 from support.rabbitmq_node import RabbitNode

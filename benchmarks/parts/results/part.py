@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from support.rabbitmq_node import RabbitNode
 
 JOBS = 100_000
-PROGRAMS = ROOT / "benchmarks/results"
+PROGRAMS = ROOT / "benchmarks/parts/results"
 
 
 def _compile(folder: Path) -> None:

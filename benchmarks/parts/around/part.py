@@ -30,7 +30,7 @@ SIZES = {
     "in a message each, RabbitMQ": (10_000, 1),
 }
 """The number of jobs, and `batch_bytes`."""
-PROGRAM = ROOT / "benchmarks/around/jobs.py"
+PROGRAM = ROOT / "benchmarks/parts/around/jobs.py"
 NOTHING = "nothing"
 READ = "results read"
 AROUND = {

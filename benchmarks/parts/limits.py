@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING
 
 import leveret
 from measure import ROOT, Contender, InAndOut, NotMeasuredError, Row, answer_of, bench_rates, compare, compiled
-from plain_part import PLAIN, SIZE, Bench
+from parts.plain.part import PLAIN, SIZE, Bench
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from support.rabbitmq_node import RabbitNode
 
-PLAIN_SOURCES = ROOT / "benchmarks/plain"
+PLAIN_SOURCES = ROOT / "benchmarks/parts/plain"
 COMMAND = "python benchmarks/suite.py limits"
 LINES = {
     "noop()": lambda _: '{"task":"noop","retry_count":0}\n',

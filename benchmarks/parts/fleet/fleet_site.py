@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from support.postgresql_server import PostgresServer
     from support.rabbitmq_node import RabbitNode
 
-FOLDER = Path(__file__).resolve().parent / "fleet"
+FOLDER = Path(__file__).resolve().parent
 PATIENCE = 300
 """Seconds for the start of all workers, and for the rest of a run that was cut."""
 

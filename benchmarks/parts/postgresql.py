@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from environments import python_and_version
-from latency_part import percentile
 from measure import (
     LEVERET,
     Contender,
@@ -30,7 +29,8 @@ from measure import (
     sharing,
     wait_until,
 )
-from peers_part import FOLDER, Effects
+from parts.latency.part import percentile
+from parts.peers.part import FOLDER, Effects
 from support.postgresql_server import PostgresServer
 
 if TYPE_CHECKING:

@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import psycopg
-import usual_part
 from measure import Contender, Row, compare
+from parts import usual as usual_part
+from parts.usual import AWA, OURS, PGQUEUER, POSTGRESQL, USUAL, WARM_UP, Entry
 from support.postgresql_server import PostgresServer
-from usual_part import AWA, OURS, PGQUEUER, POSTGRESQL, USUAL, WARM_UP, Entry
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -101,7 +101,7 @@ def pinged(node: RabbitNode) -> list[float]:
     with leveret.App(node.url) as app:
         connection_of(app).client().declare(queue)
     try:
-        program = compiled(FOLDER / "plain/ping.cpp", "-O2", "-lrabbitmq", "-pthread")
+        program = compiled(FOLDER.parent / "plain/ping.cpp", "-O2", "-lrabbitmq", "-pthread")
         command = [program, str(node.port), queue, str(JOBS), str(int(PAUSE * 1000))]
         done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
         if done.returncode != 0:
@@ -163,7 +163,7 @@ def measure(node: RabbitNode, rounds: int, say: Callable[[str], None]) -> list[R
         folder = Path(temporary)
         plugin = str(folder / "stamp.so")
         built = subprocess.run(
-            [LEVERET, "build", str(FOLDER / "latency/stamp.cpp"), "-o", plugin],
+            [LEVERET, "build", str(FOLDER / "stamp.cpp"), "-o", plugin],
             capture_output=True,
             text=True,
             check=False,
