@@ -91,11 +91,17 @@ core::sent_job send_with_waiter(const client_handle& self, const timed_envelope&
 
 python_place send_and_wait(const client_handle& self, const timed_envelope& e, std::string_view group,
                            std::string_view line) {
-  const core::sent_job sent = self.has_waiter()
-                                  ? send_with_waiter(self, e, group, line)
-                                  : without_gil(self, [&](core::client& c) { return c.send(e.now(), group, line); });
-  const core::published at = place_of(sent);
-  return nb::make_tuple(lossy_text(at.id), line_of(sent), at.jobs);
+  try {
+    const core::sent_job sent = self.has_waiter()
+                                    ? send_with_waiter(self, e, group, line)
+                                    : without_gil(self, [&](core::client& c) { return c.send(e.now(), group, line); });
+    const core::published at = place_of(sent);
+    return nb::make_tuple(lossy_text(at.id), line_of(sent), at.jobs);
+  } catch (const error&) {
+    // Python runs no handler while an exception leaves its frames, so Ctrl-C would miss the caller's `except`.
+    if (PyErr_CheckSignals() != 0) throw nb::python_error();
+    throw;
+  }
 }
 
 python_place send(const client_handle& self, const line_writer& writer, const any_tuple& args, const any_dict& kwargs,

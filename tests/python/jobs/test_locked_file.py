@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
+import subprocess
+import sys
 
 import leveret
 import pytest
@@ -23,3 +25,29 @@ def test_the_first_send_of_a_program_fails_at_its_deadline_and_names_the_lock(tm
             app.send_task("refused", queue=queue)
         other.execute("ROLLBACK")
         assert [job.task for job in app.jobs()] == ["first"]
+
+
+INTERRUPTED = """
+import leveret, signal, sqlite3
+app = leveret.App("sqlite:///jobs.db", publish_deadline=3)
+
+@app.task(name="mail")
+def mail(): ...
+
+mail.send()
+signal.signal(signal.SIGALRM, signal.default_int_handler)
+other = sqlite3.connect("jobs.db")
+other.execute("BEGIN IMMEDIATE")
+try:
+    signal.setitimer(signal.ITIMER_REAL, 0.5)
+    mail.send()
+except KeyboardInterrupt:
+    print("interrupted")
+other.close()
+"""
+
+
+def test_ctrl_c_during_a_send_that_fails_reaches_its_caller(tmp_path):
+    words = [sys.executable, "-c", INTERRUPTED]
+    done = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
+    assert done.stdout == "interrupted\n", done.stderr
