@@ -34,10 +34,18 @@ def end_with(parent: int, number: int = signal.SIGKILL) -> None:
         os._exit(0)  # it ended before that
 
 
+def _is_customized() -> bool:
+    """Return whether an agent may have set up this process. Debian's own `sitecustomize` is in the standard library."""
+    library = f"{os.__file__.rpartition('/')[0]}/sitecustomize.py"
+    return "usercustomize" in sys.modules or getattr(sys.modules.get("sitecustomize"), "__file__", library) != library
+
+
 def is_like_a_new_program() -> bool:
     """Return whether this process has run only `leveret worker`, so that a fork inherits nothing of other code."""
     words = sys.orig_argv[2:] if sys.orig_argv[1:2] == ["-m"] else sys.orig_argv[1:]
-    if [word.rpartition("/")[2] for word in words[:2]] != ["leveret", "worker"] or child.is_auto_instrumented():
+    if [word.rpartition("/")[2] for word in words[:2]] != ["leveret", "worker"]:
+        return False
+    if _is_customized() or child.is_auto_instrumented():
         return False
     try:
         return len(os.listdir("/proc/self/task")) == 1  # noqa: PTH208 - only counted

@@ -33,7 +33,12 @@ def wait(processes: int) -> None:
     while len(open("seen").readlines()) < processes:
         time.sleep(0.05)
 """
-COUNT_STARTS = "open('starts', 'a').write('.')\n"
+COUNT_STARTS = """
+import os
+open("starts", "a").write(".")
+own, __file__ = __file__, os.path.dirname(os.__file__) + "/sitecustomize.py"  # as Debian's, which is no agent
+"""
+AGENT = "__file__ = own"
 THREAD = "import threading; threading.Thread(target=threading.Event().wait, daemon=True).start()"
 ONE_FORK = "from leveret._programs import forks; forks._MOST_FORKS = 1"
 NO_FORK = "import os\ndef fork(): raise BlockingIOError\nos.fork = fork"
@@ -46,6 +51,7 @@ NO_FORK = "import os\ndef fork(): raise BlockingIOError\nos.fork = fork"
         pytest.param([sys.executable, "-m", "leveret"], "", 1, id="the module"),
         pytest.param([LEVERET], ONE_FORK, 3, id="more processes than forks"),
         pytest.param([LEVERET], NO_FORK, 4, id="a fork fails"),
+        pytest.param([LEVERET], AGENT, 4, id="an agent in sitecustomize"),
         pytest.param([LEVERET], THREAD, 4, id="an agent's thread"),
         pytest.param([sys.executable, "-c", "from leveret.cli import main; main()"], "", 4, id="another program"),
     ],
