@@ -38,7 +38,7 @@ def test_importing_the_package_loads_nothing_heavy() -> None:
     loaded = run("import sys, leveret; print(*sys.modules)").split()
     assert "leveret._tasks.task" in loaded
     assert set(HEAVY).isdisjoint(loaded)
-    assert sum(name.startswith("leveret.") for name in loaded) <= 38
+    assert sum(name.startswith("leveret.") for name in loaded) <= 39
 
 
 def test_url_is_the_variable_or_beside_the_project_or_here(tmp_path: Path) -> None:

@@ -119,7 +119,7 @@ def test_a_worker_of_plain_functions_loads_only_what_it_needs(tmp_path, url) -> 
     heavy = {"argparse", "asyncio", "ctypes", "hashlib", "random", "rich", "shutil", "ssl", "subprocess"}
     assert worker & {*heavy, "logging", "msgspec", "traceback"} == set()
     assert child & {*heavy, "click", "leveret._jobs.outcomes"} == set()
-    assert sum(name.startswith("leveret.") for name in worker) <= 55
+    assert sum(name.startswith("leveret.") for name in worker) <= 56
     assert sum(name.startswith("leveret.") for name in child) <= 81
 
 

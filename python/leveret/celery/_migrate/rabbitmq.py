@@ -9,8 +9,8 @@ from importlib import import_module
 from itertools import count, takewhile
 from typing import TYPE_CHECKING, Any
 
-from leveret._admin.names import is_ordered
 from leveret._admin.wording import counted
+from leveret._base.queue_names import is_ordered
 from leveret.celery._migrate.brokers import BATCH, PATIENCE, Waiting, in_one_of
 from leveret.celery._migrate.renewal import Renewal
 
