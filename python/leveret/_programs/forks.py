@@ -148,7 +148,7 @@ def _reopen_output() -> None:
     buffer: Any = file if old.write_through else io.BufferedWriter(file)
     new = io.TextIOWrapper(buffer, old.encoding, old.errors, line_buffering=True, write_through=old.write_through)
     vars(new)["mode"] = "w"
-    vars(sys).update(stdout=new, __stdout__=new)
+    sys.__dict__.update(stdout=new, __stdout__=new)
 
 
 def _is_inherited(number: int) -> bool:
