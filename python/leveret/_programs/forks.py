@@ -67,7 +67,6 @@ class Forks:
         worker = os.getpid()
         sys.stdout.flush()
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-        gc.freeze()  # a collection writes to each object that it visits, and so copies its page
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT, signal.SIGTERM})
         try:
             while len(self._reserved) < _RESERVED:  # first, to get the lowest
@@ -130,6 +129,7 @@ class Forks:
 
     def _leave(self, worker: int) -> None:
         """Part with what belongs to the worker."""
+        gc.freeze()  # a collection writes to each object that it visits, and so copies its page
         os.setsid()
         end_with(worker)
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
