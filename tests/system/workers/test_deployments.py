@@ -209,12 +209,13 @@ def test_waiting_jobs_follow_a_new_limit_and_can_be_released_from_a_former_one(s
 
 
 @row("the number of a limit changes")
-def test_a_raised_number_applies_with_the_next_job_or_when_it_is_set(site):
+def test_a_raised_number_applies_with_a_new_worker_or_when_it_is_set(site):
     old, new = (site(mail(f"limit=leveret.at_most({most}, per=3600, name='post')")) for most in (1, 3))
-    old.mail.send_many([("ann",)] * 6)
-    assert [each.app.worker().run_until_idle(PATIENCE).succeeded for each in (old, new)] == [1, 0]
-    new.mail.send("bob")
-    assert new.app.worker().run_until_idle(PATIENCE).succeeded == 2
+    jobs = [old.mail.send("ann") for _ in range(7)]
+    assert old.app.worker().run_until_idle(PATIENCE).succeeded == 1
+    with new.app.worker():
+        for job in jobs[:3]:
+            job.result(PATIENCE)
     new.app.set_limit("post", 7)
     assert new.app.worker().run_until_idle(PATIENCE).succeeded == 4
 
