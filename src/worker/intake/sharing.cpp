@@ -191,7 +191,7 @@ void sharing::leave_ordered() {
     for (const report& each : workers) served.merge(queues_served_if(each.body, kHasFreeThread));
     for (const auto& queue : queues_.all()) {
       if (c_.stopping || !queue->ordered) continue;
-      if (served.count(all_ordered(std::string(unordered_queue(queue->name)))) != 0) share(*queue, false);
+      if (served.count(all_ordered(unordered_queue(queue->name))) != 0) share(*queue, false);
     }
   });
 }

@@ -86,7 +86,7 @@ bool driver::work_in_place(activity& doing, time_point deadline) {
   const std::unique_lock in_round(round_mutex_, std::try_to_lock);
   if (!in_round.owns_lock() || !may_lend_ || !session_ || doing.has_work()) return false;
   take_inbox();
-  if (was_frozen_ || doing.prepare() > now()) return false;
+  if (was_frozen_ || doing.prepare() > now() || !session_) return false;
   lent_until_ = deadline;
   try {
     doing.work(*session_);
