@@ -272,7 +272,7 @@ def test_revoked_jobs_stay_revoked_and_chains_of_one_task_go_back(site_on, new):
     site.python("old", "app.backend.mark_as_revoked(add.apply_async([1], task_id='revoked', expires=LATER).id)")
     assert counts(site.migrate()) == (0, 1, 0)
     site.python("new", f"{one.format('revoked-chain', '')}.revoke(); {one.format('last', 'countdown=2')}")
-    assert site.back("--dry-run")["stayed"] == 0
+    assert site.back("--dry-run", expect=int("rabbitmq" in new))["stayed"] == 0  # it only counts quorum queues
     assert site.back()["stayed"] == 0
     with site.celery_worker():
         until(lambda: "last" in ran(site), "the chain")
