@@ -17,12 +17,16 @@
 #include "transports/postgresql/reading.hpp"
 #include "transports/postgresql/removing.hpp"
 #include "transports/progress_outbox.hpp"
+#include "transports/vouching.hpp"
 
 namespace leveret::core {
 namespace postgresql {
 namespace {
 
-class postgresql_transport final : public database_transport, parts::transaction_sender, parts::hand_over_store {
+class postgresql_transport final : public database_transport,
+                                   public vouching_store,
+                                   parts::transaction_sender,
+                                   parts::hand_over_store {
  public:
   postgresql_transport(const address& to, loop& l, const transport_limits& lim, store_need need)
       : driver_(to, l, lim, need),
@@ -54,6 +58,20 @@ class postgresql_transport final : public database_transport, parts::transaction
   [[nodiscard]] bool wants_records() const override { return driver_.lim().keep_records().count() > 0; }
   [[nodiscard]] health how_it_is() const override { return driver_.how_it_is(); }
   [[nodiscard]] std::string where() const override { return driver_.at().shown; }
+
+  void on_missed_worker(std::function<void()> then) override { consumer_.on_missed_worker(std::move(then)); }
+  void vouch(std::vector<living_worker> workers, done then) override {
+    urgent_.tell("vouch for workers", std::move(then), [this, workers = std::move(workers)](session& db) {
+      array names(array::of::bytes);
+      array pids(array::of::numbers);
+      for (const living_worker& each : workers) {
+        names.add(each.name);
+        pids.add(each.pid);
+      }
+      if (!workers.empty()) db.call_newer("v1_vouch", {names, pids});
+      consumer_.on_vouched();
+    });
+  }
 
   void declare(const std::string& queue, reply<declared> then) override {
     const std::string doing = "declare \"" + queue + "\"";

@@ -38,6 +38,10 @@ constexpr migration kMigrations[] = {
         "shorter sends",
 #include "transports/postgresql/sql/migrations/004_shorter_sends.sql"
     },
+    {
+        "vouching",
+#include "transports/postgresql/sql/migrations/005_vouching.sql"
+    },
 };
 constexpr const char* kSqlFiles[] = {
 #include "transports/postgresql/sql/waking.sql"

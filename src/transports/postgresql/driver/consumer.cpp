@@ -34,6 +34,8 @@ constexpr milliseconds kShortestBeat{1000};
 constexpr milliseconds kLongestBeat{5000};
 /// A beat that is later than this means that the server, the network or this process was away.
 constexpr milliseconds kAway{1500};
+/// If the broker next to this store is slower, missed owners are removed without its answer.
+constexpr milliseconds kAwaitVouching{8000};
 /// Places rely on transaction ids. Starting again from time to time repairs whatever made them wrong unnoticed.
 constexpr milliseconds kForgetPlacesEvery{60'000};
 /// A program gives up its own connection after so long a silence. Its locks are free before its jobs start elsewhere.
@@ -288,7 +290,7 @@ bool consumer::look(session& db) {
   const bool beats = is_owner_ && (now >= beat_at_ - kLookThroughPooler || looked_in_ != db.id());
   const planned_look plan{{"v1_news",
                            {driver_.id(), db.id(), db.database(), db.server(), seen_, is_owner_ ? first_due_ : kNoPlace,
-                            beats, now >= judge_from_},
+                            beats, now >= std::max(judge_from_, vouched_by_)},
                            statement::effect::writes,
                            true},
                           now,
@@ -345,6 +347,9 @@ void consumer::on_look(session& db, const planned_look& plan, const rows& news, 
   last_fact_ = is_newer ? rest.number(7) : 0;
   if (plan.beats) {
     milliseconds pause = kShortestBeat;
+    const bool has_missed = std::exchange(misses_, on_missed_ && is_newer && rest.flag(11));
+    if (misses_ && !has_missed) vouched_by_ = now + kAwaitVouching;
+    if (misses_) driver_.events().post(on_missed_);
     may_rest_ = is_newer && rest.flag(8);
     if (may_rest_) {
       const milliseconds chosen = driver_.at().poll;

@@ -15,6 +15,7 @@
 #include <memory>
 #include <optional>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "transports/postgresql/driver/driver.hpp"
@@ -43,7 +44,10 @@ class consumer final : public activity {
   void settle(std::vector<settlement> settlements, settled then, bool is_release = false);
   void release(const std::vector<delivery_token>& tokens, transport::done then);
   void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, const transport::done& then);
+  /// As in vouching.hpp.
+  void on_missed_worker(std::function<void()> then) { on_missed_ = std::move(then); }
 
+  void on_vouched() { vouched_by_ = {}; }
   [[nodiscard]] knowledge known(const session& db) const;
   [[nodiscard]] time_point prepare() override;
   void work(session& db) override;
@@ -177,6 +181,10 @@ class consumer final : public activity {
   time_point forget_places_at_;
   time_point note_consumers_at_;
   time_point retry_at_;
+
+  std::function<void()> on_missed_;
+  bool misses_ = false;
+  time_point vouched_by_;  // until then, it waits for the first answer to `on_missed_`
 
   std::function<void(cancelled_job)> on_cancelled_;
   std::vector<transport::done> catching_up_;  // calls of `watch_cancelled`

@@ -100,7 +100,8 @@ BEGIN
     kind := CASE WHEN holder IS NOT NULL THEN 'running' WHEN d.parked THEN 'parked' WHEN NOT d.parked THEN 'delayed'
                  ELSE 'ready' END;
     SELECT d.gate, d.entries, d.from_key, d.to_key, NULL INTO gate, entries, from_key, to_key, jobs_before;
-    SELECT o.pid, o.name, NOT is_alive(o) INTO holder_pid, holder_name, flag FROM owner o WHERE o.owner = holder;
+    SELECT o.pid, o.name, o.session <> 0 AND NOT is_alive(o) INTO holder_pid, holder_name, flag
+    FROM owner o WHERE o.owner = holder;
     IF counts AND kind = 'parked' THEN
       SELECT p.jobs_before, p.more_before INTO jobs_before, flag FROM v1_parked('', d.job, d.msg - 1, 1, true) p;
     ELSIF counts AND kind = 'ready' THEN

@@ -4,9 +4,10 @@ R"sql(
 -- An owner has two advisory locks. Its connection holds the lock `session` as long as it lives, unless it goes through
 -- a pooler. Every transaction that changes the owner's leases holds the lock `-owner`. So if the row of an owner still
 -- names its session, the owner has all its leases, and no statement of an earlier connection can change them.
+-- The session is 0 if the owner is away and has only its begun jobs left: see keep_begun_jobs.
 
 CREATE OR REPLACE FUNCTION is_connected(o owner) RETURNS boolean LANGUAGE sql AS $$
-  SELECT o.server = server_id() AND (
+  SELECT o.session <> 0 AND o.server = server_id() AND (
     NOT o.has_lock OR o.session::text = coalesce(current_setting('leveret.session', true), '')
     OR NOT pg_try_advisory_xact_lock_shared(o.session))
 $$;
@@ -35,8 +36,44 @@ BEGIN
   PERFORM wake_queues(filled);
 END $$;
 
+-- Notes that these missed workers are alive, as the broker next to this store shows. The notes stay for a day, so that
+-- the next worker has time to renew them even if none has run for a while.
+CREATE OR REPLACE FUNCTION v1_vouch(names bytea[], pids bigint[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+  PERFORM v1_report('vouched', o.owner::text::bytea, 86400000, '') FROM owner o
+  WHERE o.missed IS NOT NULL AND (o.name, o.pid) IN (SELECT * FROM unnest(names, pids)) ORDER BY o.owner;
+END $$;
+
+-- If a worker has vouched for a missed owner, leaves it the jobs that would otherwise be dead, returns its other
+-- messages, and begins its grace period again. Returns whether it did. The caller has the lock `-absent`.
+CREATE OR REPLACE FUNCTION keep_begun_jobs(absent bigint, its_missed bigint) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+  now bigint := now_ms();
+  last_beat bigint;
+  kept bigint[];
+BEGIN
+  SELECT beat INTO last_beat FROM owner
+  WHERE owner = absent AND missed = its_missed
+    AND EXISTS (SELECT FROM report WHERE kind = 'vouched' AND id = absent::text::bytea) FOR UPDATE;
+  IF NOT FOUND THEN
+    RETURN false;
+  END IF;
+  DELETE FROM report WHERE kind = 'vouched' AND id = absent::text::bytea AND time < now - 5000;
+  -- A header's name follows its length. Other jobs may wait for a permit, so its job stays for five minutes at most.
+  kept := ARRAY(
+    SELECT l.msg FROM leased l, LATERAL (SELECT headers FROM body WHERE msg = l.msg OFFSET 0) b
+    WHERE l.owner = absent AND NOT l.ordered AND position(decode('0f000000', 'hex') || 'x-leveret-begun'::bytea IN b.headers) > 0
+      AND (now < last_beat + 300000 OR position('x-leveret-permit'::bytea IN b.headers) = 0));
+  IF kept = '{}' THEN
+    RETURN false;
+  END IF;
+  UPDATE owner SET session = 0, missed = now WHERE owner = absent;
+  PERFORM give_back(ARRAY(SELECT msg FROM leased WHERE owner = absent AND msg <> ALL (kept)), 1);
+  RETURN true;
+END $$;
+
 -- Notes when an owner is first missed, and removes it if it stays away for a tenth of its lease time. It is never
--- removed at first sight: after a pause of the server, all heartbeats are old. Returns whether any was removed.
+-- removed at first sight: after a pause of the server, all heartbeats are old. Returns whether any has lost leases.
 CREATE OR REPLACE FUNCTION remove_dead_owners() RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
   now bigint := now_ms();
@@ -52,6 +89,10 @@ BEGIN
     CONTINUE WHEN NOT pg_try_advisory_xact_lock(-o.owner);
     IF o.missed IS NULL THEN
       UPDATE owner SET missed = now WHERE owner = o.owner AND session = o.session AND beat = o.beat AND missed IS NULL;
+      CONTINUE;
+    END IF;
+    IF keep_begun_jobs(o.owner, o.missed) THEN
+      removed := true;
       CONTINUE;
     END IF;
     DELETE FROM owner WHERE owner = o.owner AND missed = o.missed;

@@ -9,7 +9,7 @@ $$;
 CREATE OR REPLACE FUNCTION v1_glance(wanted text) RETURNS TABLE (name text, has_ready boolean, consumers bigint)
 LANGUAGE plpgsql AS $$
 DECLARE
-  gone bigint[] := ARRAY(SELECT o.owner FROM owner o WHERE NOT is_alive(o));
+  gone bigint[] := ARRAY(SELECT o.owner FROM owner o WHERE o.session <> 0 AND NOT is_alive(o));
   returning_to text[] := ARRAY(SELECT DISTINCT queue FROM leased WHERE gone <> '{}' AND owner = ANY (gone));
   subscribed jsonb := (SELECT jsonb_object_agg(c.name, c.consumers) FROM consumers_of(nullif(wanted, '')) c);
   heads jsonb;
@@ -135,7 +135,7 @@ BEGIN
     SELECT * INTO message, more FROM seek_line(wanted, state, line);
   END IF;
   IF state = 'running' THEN
-    SELECT o.pid, o.name, NOT is_alive(o) INTO holder_pid, holder_name, holder_gone
+    SELECT o.pid, o.name, o.session <> 0 AND NOT is_alive(o) INTO holder_pid, holder_name, holder_gone
     FROM owner o WHERE o.owner = (SELECT l.owner FROM leased l WHERE l.msg = message);
   ELSIF state = 'ready' AND counts THEN
     place := place_of(wanted, message);

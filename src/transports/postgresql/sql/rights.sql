@@ -29,7 +29,7 @@ BEGIN
                                 v1_returns_in_place,
                                 v1_stop_leading, v1_report, v1_last_number, v1_purge, v1_revise_dead, v1_erase,
                                 v1_news, v1_pass_on, v1_keep_report, v1_stay_alive, v1_hand_over, v1_counts_costs,
-                                v1_full_round}';
+                                v1_full_round, v1_vouch}';
   END IF;
   -- GRANT is DDL even if it changes nothing.
   IF NOT EXISTS (SELECT FROM pg_namespace, aclexplode(nspacl)
@@ -61,7 +61,7 @@ BEGIN
                  ('v1_pass_on', 'v1_look'), ('v1_keep_report', 'v1_look'), ('v1_stay_alive', 'v1_look'),
                  ('v1_dead_that_fit', 'v1_dead'), ('v1_hand_over', 'v1_look'), ('v1_gates_with_oldest', 'v1_gates'),
                  ('v1_limit_gates', 'v1_gates'), ('v1_longest_waits', 'v1_gates'), ('v1_blocked_by', 'v1_gates'),
-                 ('v1_most_parked', 'v1_gates'),
+                 ('v1_most_parked', 'v1_gates'), ('v1_vouch', 'v1_look'),
                  ('v1_orders_keys', 'v1_hello'), ('v1_place_at_gate', 'v1_parked'),
                  ('v1_tell_in_transaction', 'v1_change_gates'), ('v1_counts_costs', 'v1_look'),
                  ('v1_replace_waiting', 'v1_cancel'), ('v1_full_round', 'v1_round')) like_it (added, earlier),
