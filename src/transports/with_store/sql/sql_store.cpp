@@ -17,6 +17,7 @@
 #include "transports/with_store/sql/move_records.hpp"
 #include "transports/with_store/sql/store_queues.hpp"
 #include "transports/with_store/sql/stored_delays.hpp"
+#include "transports/with_store/sql/witness.hpp"
 #include "transports/with_store/store_claims.hpp"
 
 namespace leveret::core {
@@ -300,11 +301,13 @@ std::unique_ptr<transport> with_sql_store(std::unique_ptr<transport> broker, std
                                           const std::string& owner, const std::shared_ptr<const signing_keys>& keys,
                                           loop& l, const transport_limits& lim) {
   parts::hand_over_store& takes_jobs = *store->hand_overs();
+  auto* const vouching = dynamic_cast<vouching_store*>(store.get());
   if (keys) {
     broker = with_signatures(std::move(broker), keys);
     store = with_signatures(std::move(store), keys);
   }
   const auto calls = std::make_shared<const open_calls>(l);
+  if (vouching != nullptr) vouch_by_reports(*vouching, *broker, *calls);
   auto sql = std::make_unique<sql_context>(sql_context{
       *broker, *store, *calls, {*store, owner, *calls}, {takes_jobs, keys, *calls}, {*broker, *store, *calls, lim}});
   broker = with_results(with_stored_delays(std::move(broker), *sql, lim), std::move(store), l, lim);
