@@ -56,19 +56,23 @@ void settler::settle(pending_settlement&& p) {
   if (queues_.is_yielded(*p.queue) && only_moves_jobs(p)) {
     lost_.erase(p.plan.what.token);
     release(p.plan.what.token);
-    return tell_.on_last(p, false, p.queue->held, c_.events.now());
+    const std::uint32_t held = p.queue->held;
+    return tell_.on_last(std::move(p), false, held, c_.events.now());
   }
   ++settling_;
   ++p.queue->held;
   if (p.plan.what.final) tell_.before_last(p.plan);
   if (!p.plan.holds.empty()) tell_.on_holds(p.plan);
-  if (!p.plan.ended.empty()) {
-    const unix_ms now = c_.events.wall();
-    std::vector<message> notices = p.plan.ended.take(now, c_.random);
-    copy_to_own_queue(notices, c_.settings.first, now, c_.random);
-    std::move(notices.begin(), notices.end(), std::back_inserter(p.plan.what.notices));
-  }
+  add_notices(p.plan);
   enqueue(std::move(p));
+}
+
+void settler::add_notices(planned& plan) {
+  if (plan.ended.empty()) return;
+  const unix_ms now = c_.events.wall();
+  std::vector<message> notices = plan.ended.take(now, c_.random);
+  copy_to_own_queue(notices, c_.settings.first, now, c_.random);
+  std::move(notices.begin(), notices.end(), std::back_inserter(plan.what.notices));
 }
 
 const std::string* settler::route_large(settlement& s, const consumed_queue& from) const {
@@ -150,11 +154,11 @@ void settler::on_settled(pending_settlement&& p, const settle_outcome& outcome, 
     faults::hit(faults::point::after_settle);
     last_settled_ = now;
     count(p);
-  } else {
+  } else if (!p.succeeded_once) {
     c_.log.log(LEVERET_WARNING, "settle_fenced", p.message_id,
                outcome.why.empty() ? "this worker no longer holds the message; its jobs may run again" : outcome.why);
   }
-  tell_.on_last(p, stored, held, now);
+  tell_.on_last(std::move(p), stored, held, now);
 }
 
 void settler::on_lost(delivery_token token) {

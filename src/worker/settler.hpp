@@ -26,6 +26,9 @@ struct pending_settlement {
   loop::clock::time_point since{};
   std::size_t parks = 0;                       ///< jobs that wait for a permit afterwards
   std::shared_ptr<pending_settlement> next{};  ///< a failed checkpoint that is tried again after this one
+  /// Its message, if late_successes.hpp applies to it.
+  std::shared_ptr<const message> succeeded_once{};
+  loop::clock::time_point succeeded_at{};
 };
 
 /// What a message must have in common with an earlier one, in addition to its id, to count as its copy.
@@ -39,8 +42,7 @@ class settler {
     /// The answer to a settlement that is not final. The listener decides whether to try again.
     std::function<void(pending_settlement&&, const settle_outcome&)> on_part;
     /// A delivery's last settlement is stored, or the delivery was lost. `held` of its queue were here.
-    std::function<void(const pending_settlement&, bool stored, std::uint32_t held, loop::clock::time_point now)>
-        on_last;
+    std::function<void(pending_settlement&&, bool stored, std::uint32_t held, loop::clock::time_point now)> on_last;
     std::function<void(delivery_token)> on_release;
     /// After the answers of one transaction, or of a release.
     std::function<void()> on_answered;
@@ -64,6 +66,8 @@ class settler {
   void move_on(consumed_queue& queue, const delivery& d, planned plan);
   /// The delivery is lost, so its settlement is not tried again.
   void on_lost(delivery_token token);
+  /// Turns the plan's ended jobs into notices of its settlement.
+  void add_notices(planned& plan);
   /// Counts and logs a stored settlement.
   void count(const pending_settlement& p);
 

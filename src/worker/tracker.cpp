@@ -45,7 +45,9 @@ tracker::tracker(transport& t, loop& l, pool& p, tracker_settings settings, rand
           c_, queues_,
           {[this](planned& plan) { limited_.return_permits(plan); },
            [this](pending_settlement&& part, const auto& outcome) { checkpoints_.on_answer(std::move(part), outcome); },
-           [this](const auto& last, bool stored, auto held, auto now) { on_settled(last, stored, held, now); },
+           [this](pending_settlement&& last, bool stored, auto held, auto now) {
+             on_settled(std::move(last), stored, held, now);
+           },
            [this](delivery_token token) { limited_.forget(token, 0); }, [this] { look_for_ends(); },
            [this](planned& plan) { limited_.share_holds(plan); }}),
       limited_(c_, queues_, held_, sharing_, settler_),
@@ -116,6 +118,7 @@ void tracker::drop_copy(consumed_queue& queue, const delivery& d, std::vector<re
 }
 
 void tracker::admit(consumed_queue& queue, delivery&& d, bool forgiven) {
+  if (late_.resume(queue, d)) return;
   if (held_delivery* const a = lost_.resume(queue, d)) {
     c_.log.log(LEVERET_INFO, "delivery_resumed", d.msg.id, "it is back, and its jobs that began here do not run again");
     if (a->ended) return on_ended(std::shared_ptr<work>(a->running));
@@ -214,7 +217,10 @@ void tracker::on_ended(const std::shared_ptr<work>& w) {
   --a.queue->held;
   sharing_.on_ended(*a.queue, *w);
   const bool was_awaited = lost_.forget_origin(a) || a.is_lost();
-  if (a.is_lost()) {
+  if (a.is_lost() && late_.applies(a)) {
+    lost_.on_succeeded();
+    settle(a);
+  } else if (a.is_lost()) {
     lost_.on_ended(std::move(a));
   } else if (a.checkpoint == checkpoint_state::doubtful) {
     settler_.release(w->token());
@@ -256,16 +262,23 @@ void tracker::settle(held_delivery& a) {
   if (a.has_waited) mark_as_waited(p.plan.what.publish, now);
   if (p.plan.unknown_task) ask_for_tasks();
   if (p.plan.known_elsewhere) queues_.pass_turn(*a.queue);
+  if (late_.applies(a)) {
+    p.succeeded_once = std::make_shared<const message>(w.what().msg);
+    p.succeeded_at = c_.events.now();
+  }
+  if (a.is_lost()) return late_.keep(std::move(p), false);
   settler_.settle(std::move(p));
 }
 
-void tracker::on_settled(const pending_settlement& p, bool stored, std::uint32_t held, loop::clock::time_point now) {
+void tracker::on_settled(pending_settlement&& p, bool stored, std::uint32_t held, loop::clock::time_point now) {
   limited_.forget(p.plan.what.token, p.parks);
   lost_.end_move(p.plan.what.token, [this] { admit_waiting(); });
-  if (!stored) return;
-  if (!p.message_id.empty()) settled_ids_.add(p.message_id, p.same);
-  lost_.forget(p.message_id);
-  if (p.lines > 0) sharing_.on_settled(*p.queue, held, p.since, now);
+  if (stored) {
+    if (!p.message_id.empty()) settled_ids_.add(p.message_id, p.same);
+    lost_.forget(p.message_id);
+    if (p.lines > 0) sharing_.on_settled(*p.queue, held, p.since, now);
+  }
+  if (p.succeeded_once) late_.keep(std::move(p), stored);
 }
 
 void tracker::ask_for_tasks() {

@@ -20,6 +20,7 @@
 #include "worker/intake/sharing.hpp"
 #include "worker/limits/limited_jobs.hpp"
 #include "worker/recovery/checkpoints.hpp"
+#include "worker/recovery/late_successes.hpp"
 #include "worker/recovery/lost_deliveries.hpp"
 #include "worker/recovery/quarantine.hpp"
 #include "worker/recovery/recent_ids.hpp"
@@ -94,7 +95,7 @@ class tracker {
   void on_ended(const std::shared_ptr<work>& w);
   [[nodiscard]] bool has_cancelled(const work& w);
   void settle(held_delivery& a);
-  void on_settled(const pending_settlement& p, bool stored, std::uint32_t held, loop::clock::time_point now);
+  void on_settled(pending_settlement&& p, bool stored, std::uint32_t held, loop::clock::time_point now);
   /// Asks from time to time which tasks other workers know.
   void ask_for_tasks();
 
@@ -110,7 +111,7 @@ class tracker {
   void check_drained();
   [[nodiscard]] bool idle() const noexcept {
     return held_.empty() && settler_.idle() && limited_.idle() && returned_.idle() && quarantine_.idle() &&
-           lost_.idle() && repeated_.idle();
+           lost_.idle() && repeated_.idle() && late_.idle();
   }
 
   tracker_context c_;
@@ -126,6 +127,7 @@ class tracker {
   job_starts starts_;
   batch_collector batches_;
   lost_deliveries lost_;
+  late_successes late_{c_, settler_, [this] { look_for_ends(); }};
   quarantine quarantine_;
   burst_end burst_;
   paused_cancellations paused_cancellations_{c_, queues_};

@@ -12,6 +12,7 @@ import pika
 
 from faults.application import Site, note_sending
 from faults.ledger import LONG
+from faults.lives import STARTS_ONCE
 from faults.plan import QUEUES, RETRIES, Job, plan_targets
 from faults.progress import IN_TURN, PULSE, RECOVERY, allowed, late_jobs
 
@@ -151,6 +152,17 @@ def _start_behind_proxies(day: RealDay, part: str) -> tuple[Actor, list[ProxyPro
     return worker, [*proxies.values()], user
 
 
+def _begin_payments(day: RealDay, victim: Actor) -> None:
+    """Try to let a worker begin payments from the store, which last until the file LONG is removed."""
+    (day.folder / LONG).write_text(str(victim.pid))
+    for _ in range(5):
+        jobs = _plain(day, QUEUES[0], day.plan.threads * len(day.workers), "long", "max_crashes", seconds=0.5)
+        _send_and_await(day, [replace(job, options=job.options | {"max_crashes": 1, "delay": 0.1}) for job in jobs])
+        lives = day.story().lives
+        if any(run.worker == victim.pid for job in jobs for run in lives[job.name].runs):
+            return
+
+
 def cut_off(part: str, day: RealDay, chance: Random, how: str = "") -> None:
     """Let one worker lose its "broker" or its "store", while it has jobs and gets more. A file cannot be lost."""
     part = part if day.plan.store in {"postgresql", "redis"} else "broker"
@@ -172,10 +184,15 @@ def cut_off(part: str, day: RealDay, chance: Random, how: str = "") -> None:
             jobs.extend(job for job in some if not {"limit", "strict"} & {*job.features})  # the victim has permits
 
     _resume_all(day)
+    if keeps_payments := part == "store" and "sql" in day.plan.has:
+        day.held_up = victim
+        _begin_payments(day, victim)
     send_some()
+    jobs[:] = [job for job in jobs if not (keeps_payments and STARTS_ONCE & {*job.features})]  # it may just begin one
     with _fault(day, f"{part}: lost by one worker ({how})", victim):
         tell(*commands[how])
         day.ledger.note("cut off", worker=victim.pid, part=part, notice=notice)
+        (day.folder / LONG).unlink(missing_ok=True)
         send_some()
         if part == "store":
             enough = len(day.pulses) + (notice + allowed(day.slack) + 1) / PULSE

@@ -164,6 +164,21 @@ class Life:
         """Whether the broker may have no trace of it."""
         return "unknown" in self.outcomes or self.accepted == math.inf
 
+    @property
+    def may_succeed_late(self) -> bool:
+        """Whether it may have been dead as crashed while a worker that was cut off finished it."""
+        margin = CUT_OFF + self.story.day.slack
+        return (
+            self.starts_once
+            and "sql" in self.story.day.has
+            and any(
+                run.how == "returned" and run.began < fault.time + margin and fault.since - margin < run.left
+                for run in self.runs
+                for fault in self.faults
+                if fault.kind != "kill"
+            )
+        )
+
     def has_failed_for_good(self, run: Run) -> bool:
         """Tell whether no retry follows a run."""
         return run.how == "raised" and run.attempt >= run.retries and not run.shared
@@ -172,20 +187,21 @@ class Life:
         """Return the states that it may have at rest. It is `running` only while its handler runs."""
         replayed = max(self.times_of("replay", "mark done"), default=-math.inf)
         rewound = max((fault.time for fault in self.faults if fault.kind == REWIND), default=-math.inf)
-        removed = {"unknown"} if self.may_be_gone else set()
+        besides = {"unknown"} if self.may_be_gone else set()
+        besides |= {"succeeded"} if self.may_succeed_late else set()
         if any(each.what == "done" and each.action == "erase" for each in self.actions):
             return {"unknown"}
         seen = {state for time, state, _ in self.ends if rewound < time < rest.since}
         if seen := seen - ({"dead"} if replayed > -math.inf else set()):
-            return seen | removed
+            return seen | besides
         if self.times_of("mark done"):
-            return {"succeeded"} | removed
+            return {"succeeded"} | besides
         states = self._after([run for run in self.runs if run.began > replayed], rest, is_new=replayed == -math.inf)
         if self.faults:
             states |= {"queued", "dead"} | ({"parked"} if rewound > -math.inf or self.needs_permit else set())
         elif states in ({"running"}, {"succeeded"}):
             return states
-        return states | self.outcomes | removed
+        return states | self.outcomes | besides
 
     def _after(self, runs: list[Run], rest: Entry, *, is_new: bool) -> set[str]:
         waiting = {"queued", "parked"} if self.needs_permit else {"queued"}

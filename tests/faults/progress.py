@@ -60,6 +60,9 @@ def _ready_times(life: Life) -> Iterator[tuple[float, float]]:
         return
     gone = [life.planned.time + options.get("expires", math.inf), *(each.time for each in life.actions)]
     end = min(gone + [time for time, _, _ in life.ends])
+    if life.starts_once and "sql" in life.story.day.has:  # it stays with a worker that has just stored its begin
+        cuts = (cut.time for cut in life.story.others["cut off"] if cut.part == "store")
+        end = min([end, *(time for time in cuts if life.planned.time < time)])
     if life.runs or "cancelled" not in life.outcomes:
         yield life.accepted + options.get("delay", 0), min([end, *(run.began for run in life.runs)])
     for last, run in zip(life.runs, life.runs[1:], strict=False):

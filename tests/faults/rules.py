@@ -176,6 +176,9 @@ EXCEPTIONS: dict[str, Callable[[Story, Breach], bool]] = {
     "A worker that is cut off may finish a job while another worker runs it": lambda story, breach: (
         breach.kind == "after its end" and _was_cut_off(story, breach)
     ),
+    "A job that is dead as crashed still succeeds if its worker was only cut off": lambda story, breach: (
+        breach.kind == "dead and succeeded" and story.lives[breach.job].may_succeed_late
+    ),
     "A job that is cancelled while it runs may be counted until a worker drops it": lambda _story, breach: (
         breach.kind == "cancelled late"
     ),
@@ -252,7 +255,8 @@ def check_one_end(life: Life) -> Iterator[Breach]:
                 yield Breach(3, life.name, f"it ran after {witness} saw it {state}", "after its end", run.began)
         for time, other, second in life.ends:
             if seen <= time < until and other != state and not (other == "dead" and revived < time):
-                yield Breach(3, life.name, f"{witness} saw it {state}, and {second} {other}", time=time)
+                kind = " and ".join(sorted((state, other)))
+                yield Breach(3, life.name, f"{witness} saw it {state}, and {second} {other}", kind, time)
 
 
 def _crashed(life: Life) -> float | None:
@@ -289,6 +293,16 @@ def check_reasons(life: Life) -> Iterator[Breach]:
         met = [fault for fault in faults if any(_is_near(story, run, fault) for run in life.runs)] or faults
         if all(fault.name.endswith("kills worker") for fault in met):
             yield Breach(2, life.name, "it is dead, and only another job has crashed", "innocent", time)
+
+
+def check_witness(life: Life) -> Iterator[Breach]:
+    """Check that no job has died only because its worker lost the SQL store, and still reported to RabbitMQ."""
+    if "sql" not in life.story.day.has or (time := _crashed(life)) is None:
+        return
+    for run in [run for run in life.runs if run.began < time][-1:]:
+        faults = [fault for fault in life.faults if fault.since < time and run.began < fault.time + CUT_OFF]
+        if run.how == "returned" and faults and all(each.name.startswith("store: lost by one") for each in faults):
+            yield Breach(4, life.name, "it is dead, and its worker had lost only its store", time=time)
 
 
 def check_unbegun(story: Story) -> Iterator[Breach]:
@@ -529,7 +543,7 @@ def _for_each_job(check: Callable[[Life], Iterator[Breach]]) -> Callable[[Story]
 
 CHECKS: tuple[Callable[[Story], Iterator[Breach]], ...] = (
     *map(_for_each_job, (check_runs, check_one_end, check_reasons, check_answers, check_keys, check_workflow)),
-    *map(_for_each_job, (check_undo, check_cancel_all)),
+    *map(_for_each_job, (check_undo, check_cancel_all, check_witness)),
     _for_each_job(check_calls),
     check_unbegun,
     check_quarantine,

@@ -273,6 +273,10 @@ BROKEN = {
     "paid and dead": (3, Book("rabbitmq+store").send("payment").run().saw("succeeded").fault().saw("dead")),
     "paid and dead with Redis": (3, Book("rabbitmq+redis").send("payment").run().saw("succeeded").fault().saw("dead")),
     "a replay of a success": (3, Book().send().run().saw("succeeded").do("replay").run()),
+    "dead without its store": (
+        4,
+        Book("rabbitmq+store").send("payment").begin().fault("outage", "store: lost by one worker").leave().saw("dead"),
+    ),
     "a payment starts twice": (4, Book("rabbitmq").send("payment").begin().fault().run()),
     "more dead payments than threads": (4, Book("rabbitmq+store").dead_unbegun(2)),
     "dead long after its success": (4, Book().send("payment").run().later().fault().saw("dead")),
@@ -403,6 +407,14 @@ def test_an_exception_is_named_and_holds_only_for_its_fault(kind: str, name: str
 
     assert excuses_of(after(kind)).startswith(name)
     assert rules_of(after("kill").later()) >= {3}
+
+
+def test_only_the_payment_of_a_worker_that_was_cut_off_may_succeed_after_its_death() -> None:
+    def after(fault: str, *features: str) -> Book:
+        return Book().send(*features).begin().fault(fault).saw("dead").leave().rest("succeeded")
+
+    assert excuses_of(after("outage", "payment")).startswith("A job that is dead as crashed")
+    assert 3 in rules_of(after("kill", "payment")) & rules_of(after("outage"))
 
 
 def test_a_job_that_is_cancelled_in_a_run_may_be_counted_for_a_while() -> None:

@@ -34,6 +34,8 @@ class lost_deliveries {
   void give_up(held_delivery& a);
   /// The work of a lost delivery has ended. Its outcomes are kept for a while.
   void on_ended(held_delivery&& a);
+  /// The same, if late_successes.hpp keeps its outcome.
+  void on_succeeded() noexcept { --running_; }
   /// The next return of this message is not a crash.
   void excuse(const std::string& message_id);
   /// The message is settled, so that its returns begin again at 0.

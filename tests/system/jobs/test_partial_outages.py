@@ -105,25 +105,6 @@ def test_a_worker_without_its_store_returns_unstarted_jobs_once_another_has_a_st
 
 
 @SLOW
-@pytest.mark.parametrize("site", ["sql"], indirect=True)
-def test_a_worker_logs_the_success_of_a_payment_that_has_become_dead_while_it_lacked_its_store(site):
-    pay = site.app.task(name="hold")(lambda _n, _file: 0).options(max_crashes=1)
-    with proxied(site, "store") as (proxy, url), site.worker(url=url) as lonely:
-        from_broker, from_store = pay.send(1, "go"), pay.options(delay=3).send(2, "go")
-        until(lambda: len(site.notes()) == 2, "both have begun")
-        cut(proxy)
-        with site.worker():
-            until(lambda: from_store.state() == "dead", "the other worker has given one up")
-        proxy.tell("accept")
-        lonely.wait_log("deliveries_lost")
-        (site.folder / "go").touch()
-        assert from_broker.result(PATIENCE) == 1
-        lonely.wait_log("the job has succeeded")
-    assert [from_store.id in line for line in lonely.log if "the job has succeeded" in line] == [True]
-    assert len(site.notes()) == 2
-
-
-@SLOW
 def test_jobs_whose_answer_from_the_store_was_lost_run_once_in_another_worker(site):
     hold = site.app.task(name="hold")(lambda _n, _file: 0)
     with proxied(site, "store") as (proxy, url), site.worker(url=url) as lonely:
