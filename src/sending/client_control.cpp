@@ -83,11 +83,6 @@ std::vector<result_chunk> client::state::stored_chunks(const std::vector<std::st
   return wait_for<std::vector<result_chunk>>([&](transport& t, const auto& then) { t.results()->fetch(ids, then); });
 }
 
-void client::state::push_results(const std::vector<result_chunk>& results) {
-  if (!makes_queue || results.empty()) return;
-  wait_done([&](transport& t, const auto& then) { t.push_results(results, [then] { then({}); }); });
-}
-
 // The sender's clock may be ahead of this one. The store has its time in the note of the send.
 unix_ms client::state::time_for_chosen(const std::vector<std::string>& chosen) {
   unix_ms now = events.wall();

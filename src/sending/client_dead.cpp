@@ -222,7 +222,7 @@ std::uint64_t client::mark_done(const std::string& queue, const std::vector<std:
   std::string value;
   json::append_compact(value, result);
   struct done_job {
-    result_chunk result;
+    std::string message_id;
     std::string id;
     std::string steps;
     std::optional<result_chunk> record;
@@ -239,29 +239,26 @@ std::uint64_t client::mark_done(const std::string& queue, const std::vector<std:
     result_chunk end{std::string(root), dead.reply, number, number, {}};
     end.correlation = dead.correlation;
     append_result(end.data, number, value);
-    if (!dead.ended.empty()) fate.notice = notice_of_success(entry, dead, end.data, s.events.wall());
+    if (!dead.ended.empty()) fate.notices.push_back(notice_of_success(entry, dead, end.data, s.events.wall()));
     if (!has_place) return fate;
     message was;
     was.data = body(dead.line);
     mark_result(end, was);
-    done->note(entry.cursor, {end, entry.id, steps_gate(entry.id, first_since(entry.id, dead.line)),
+    done->note(entry.cursor, {end.id, entry.id, steps_gate(entry.id, first_since(entry.id, dead.line)),
                               record_of_done(entry, s.events.wall())});
     fate.result = std::move(end);
     return fate;
   };
   const auto removed = state_->wait_for<std::uint64_t>(
       [&](transport& t, const auto& then) { t.dead().revise_dead(queue, ids, watched(decide, progress), then); });
-  std::vector<result_chunk> results;
   std::vector<result_chunk> records;
   gate_changes gates;
   for (done_job& job : done->take()) {
     gates.sealed.push_back(job.steps);
     gates.finished.push_back(job.steps);
-    if (is_unique_id(job.result.id)) gates.finished.push_back(told_gate(job.id));
-    results.push_back(std::move(job.result));
+    if (is_unique_id(job.message_id)) gates.finished.push_back(told_gate(job.id));
     if (job.record && get_abilities().keeps_records) records.push_back(std::move(*job.record));
   }
-  state_->push_results(results);
   if (get_abilities().keeps_gates && !gates.finished.empty()) static_cast<void>(change_gates(gates));
   if (records.empty()) return removed;
   state_->wait_done([&](transport& t, const auto& then) { t.results()->keep_results(std::move(records), then); });

@@ -131,10 +131,8 @@ struct client::state final : message_publisher {
     wait_for<bool>(
         [&](transport& t, const auto& then) { call(t, [then](const maybe_failure& why) { then(true, why); }); });
   }
-  /// Results and records as they are stored, with their marks (id_since.hpp). Blocks, like the next one.
+  /// Results and records as they are stored, with their marks (id_since.hpp). Blocks.
   [[nodiscard]] std::vector<result_chunk> stored_chunks(const std::vector<std::string>& ids);
-  /// As transport::push_results.
-  void push_results(const std::vector<result_chunk>& results);
 
   /// As `ask`, but after `close` it calls `failed`. If called on the loop, it does so later, because the caller may
   /// have the coalescer's lock. Otherwise it does so immediately, because a loop that has ended runs nothing.

@@ -69,18 +69,15 @@ std::vector<bool> early_ender::make(std::vector<early_end> ends) {
   changes.reserve(ends.size());
   for (early_end& end : ends) {
     if (!can_.signs && end.change.seen.find_header(kHeaderSignature) != nullptr) end.change.notices.clear();
-    changes.push_back(can_.reply_queues ? end.change : std::move(end.change));
+    changes.push_back(std::move(end.change));
   }
   auto made = s.wait_for<std::vector<bool>>(
       [&](transport& t, const auto& then) { t.index()->end_waiting(std::move(changes), then); });
   gate_changes gates;
-  std::vector<result_chunk> results;
   for (std::size_t i = 0; i < ends.size(); ++i) {
     if (!made[i]) continue;
     gates.finished.insert(gates.finished.end(), ends[i].finished.begin(), ends[i].finished.end());
-    if (can_.reply_queues) results.insert(results.end(), ends[i].change.results.begin(), ends[i].change.results.end());
   }
-  s.push_results(results);
   if (!gates.finished.empty()) static_cast<void>(client_.change_gates(gates));
   return made;
 }

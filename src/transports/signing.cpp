@@ -155,7 +155,7 @@ class signed_transport final : public forwarding_transport,
     return [keys = keys_, decide = std::move(decide)](const browse_entry& e) {
       dead_fate fate = decide(e);
       if (fate.publish) keys->sign(*fate.publish);
-      if (fate.notice) keys->sign(*fate.notice);
+      for (message& notice : fate.notices) keys->sign(notice);
       return fate;
     };
   }

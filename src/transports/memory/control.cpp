@@ -128,7 +128,7 @@ std::uint64_t revise_dead(connection& c, const std::string& name, const std::vec
       if (again) store_result(c, std::move(*again), now, true);
       if (fate.result) note_ends(c, *fate.result, now, touched);
       if (fate.result) store_result(c, std::move(*fate.result), now, true);
-      if (fate.notice) tell(b, std::move(*fate.notice), now, touched);
+      for (message& notice : fate.notices) tell(b, std::move(notice), now, touched);
     }
   }
   found->second = std::move(stay);

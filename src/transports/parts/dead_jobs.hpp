@@ -31,8 +31,8 @@ struct dead_fate {
   /// under the rules of `dead_decision`.
   std::optional<message> publish;
   std::function<void()> if_succeeded = {};
-  std::optional<result_chunk> result = {};  ///< in place of a replay: its new end
-  std::optional<message> notice = {};       ///< of that end
+  std::optional<result_chunk> result = {};  ///< in place of a replay: its new end, which its caller gets too
+  std::vector<message> notices = {};        ///< of that end
   std::string claim_prefix = {};  ///< what the replay's key has in front of the job's id: see store_claims.hpp
   /// For a store next to the broker, which calls it before it changes anything for this job. The answer may come on any
   /// thread.

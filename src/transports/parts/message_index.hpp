@@ -88,7 +88,7 @@ class message_index : public part {
   virtual void find_message(message_search search, reply<found_messages> then) = 0;
   /// Makes each change whose message is still ready, delayed or parked, with as many jobs as were seen: all of the
   /// change or nothing. Answers which ones it made. A message that stays keeps its place, and one that is removed gives
-  /// up its key and its permits. Finds the messages that `find_message` does.
+  /// up its key and its permits. Finds the messages that `find_message` does. Callers get the results.
   virtual void end_waiting(std::vector<waiting_change> changes, reply<std::vector<bool>> then) = 0;
   /// Does nothing unless the job has its key. If `seen` still waits, it is removed as by `end_waiting`, the successor
   /// is published, and the job keeps the key until the successor's claim expires. Only then the answer is true. Without

@@ -133,9 +133,9 @@ std::uint64_t revise_step(requests& server, session& db, const std::string& queu
       add_result(results, n, *fate.result, server.lim());
       for (gate_entry& end : ends_of_children(*fate.result)) child_ends.push_back(std::move(end));
     }
-    if (fate.notice) {
-      db.declare(fate.notice->queue);
-      add_message(messages, n, *fate.notice, server.events().wall());
+    for (const message& notice : fate.notices) {
+      db.declare(notice.queue);
+      add_message(messages, n, notice, server.events().wall());
     }
     if (!fate.publish) continue;
     if (fate.if_id_taken) {

@@ -357,7 +357,10 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
     return {[this](auto messages, auto stay, auto done) {
               sender_.replace_dead(std::move(messages), std::move(stay), std::move(done));
             },
-            [this](const auto& task) { run([task](bool open) { open ? task() : void(); }); }};
+            [this](const auto& task) { run([task](bool open) { open ? task() : void(); }); },
+            [this](auto results, auto done) {
+              sender_.replies().send(std::move(results), reply_publisher::wait_until::confirmed, std::move(done));
+            }};
   }
 
   enum class phase { open, draining, goodbye, closed };

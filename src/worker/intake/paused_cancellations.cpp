@@ -102,7 +102,6 @@ void paused_cancellations::store(const std::vector<early_end>& ends, const std::
     for (std::size_t i = 0; i < made.size(); ++i) {
       if (!made[i]) continue;
       gates.finished.insert(gates.finished.end(), ends[i].finished.begin(), ends[i].finished.end());
-      c_.broker.push_results(ends[i].change.results, [] {});
     }
     if (!gates.finished.empty()) c_.broker.gates()->change_gates(std::move(gates), [](const auto&...) {});
     // Another worker may have taken other jobs out of the same message.

@@ -17,8 +17,10 @@ from urllib.parse import quote, unquote, urlsplit
 
 import leveret
 import pika
+import psycopg
 import pytest
 from leveret import _core
+from leveret.cli import main
 from support.compiled import compiled
 from support.pages import blocks, write_file
 from support.paths import PLUGINS, PROGRAMS, ROOT
@@ -303,6 +305,29 @@ def test_replies_that_rabbitmq_refuses_outlast_the_commands_that_have_ended_thei
     with caller.worker():
         states = {name: reply.get("state") for name, reply in reader.take(3).items()}
     assert states == {"done": None, "cancelled": "cancelled", "purged": "cancelled"}
+
+
+def test_a_command_stores_the_end_of_a_job_only_together_with_its_reply(connect):
+    caller = connect("postgresql")
+    with caller.worker() as worker:
+        caller.call("reject", message_id="done")
+        for name in "cancelled", "purged":
+            caller.send(name, {"do": "later"}, message_id=name)
+        until(lambda: caller.site.stats()["delayed"] == 2, "two retries wait")
+        worker.stop()
+    commands = "dead done done/1 --queue calls --yes", "jobs cancel cancelled/1", "purge calls --yes"
+    database, _, schema = caller.store.partition("?schema=")
+    with psycopg.connect(database, autocommit=True) as db:
+        db.execute(f"ALTER TABLE {schema}.body ADD CONSTRAINT no_reply CHECK (false) NOT VALID")
+        for command in commands:
+            with pytest.raises(SystemExit):
+                main([*command.split(), "--url", caller.site.url])
+        db.execute(f"ALTER TABLE {schema}.body DROP CONSTRAINT no_reply")
+    stats = caller.site.stats()
+    assert (stats["dead"], stats["delayed"]) == (1, 2)
+    for command in commands:
+        caller.run(*command.split())
+    assert caller.take(3).keys() == {"reject", "cancelled", "purged"}
 
 
 @pytest.mark.nightly("waits until replies are due")

@@ -230,12 +230,14 @@ class dead_pass final : public channel_events, public std::enable_shared_from_th
     if (failed_) return op->fail(*failed_);
     // One call for each message, so that the broker's count of them stays the same.
     unconfirmed_ = count + 1;
+    std::vector<result_chunk> results;
     for (std::size_t i = 0; i < count; ++i) {
       std::vector<message> instead;
       for (auto& [job, fate] : revised_[i].leaving) {
         if (fate.stays) revised_[i].stay.push_back({job.queue, job.id, job.record});
         if (fate.publish) instead.push_back(std::move(*fate.publish));
-        if (fate.notice) instead.push_back(std::move(*fate.notice));
+        for (message& notice : fate.notices) instead.push_back(std::move(notice));
+        if (fate.result) results.push_back(*fate.result);
       }
       replace_.publish(std::move(instead), std::move(revised_[i].stay),
                        [self = shared_from_this(), i, count](const maybe_failure& why) {
@@ -244,7 +246,9 @@ class dead_pass final : public channel_events, public std::enable_shared_from_th
                          self->confirmed(count);
                        });
     }
-    confirmed(count);
+    if (results.empty()) return confirmed(count);
+    replace_.reply(std::move(results),
+                   [self = shared_from_this(), count](const maybe_failure&) { self->confirmed(count); });
   }
 
   void finish_replays(const revised& done, std::size_t count) {

@@ -153,6 +153,8 @@ struct replace_dead {
   std::function<void(std::vector<message>, std::vector<dead_job>, std::function<void(maybe_failure)>)> publish;
   /// Any thread. Runs a task on the I/O thread, unless the transport is closing.
   std::function<void(std::function<void()>)> on_thread;
+  /// Sends the new ends of jobs to their callers. Calls back when they are confirmed, or their queues refuse them.
+  std::function<void(std::vector<result_chunk>, std::function<void(maybe_failure)>)> reply;
 };
 /// Lists dead records of `queue`, which is the name of the base queue. See dead.cpp.
 void browse_dead_queue(operations& ops, const std::string& queue, const std::string& cursor, std::size_t limit,

@@ -106,7 +106,7 @@ bool store::revise_step(revise_state& r, const std::string& name, const std::vec
       if (const auto again = replayed_chunk(e, *fate.publish)) add_result(*again, now);
     }
     if (fate.result) add_result(*fate.result, now);
-    if (fate.notice) publish(*fate.notice, declare(fate.notice->queue), now);
+    for (const message& notice : fate.notices) publish(notice, declare(notice.queue), now);
     drop_dead_.run(n);
     --tallies_[r.queue].dead;
     ++r.left;

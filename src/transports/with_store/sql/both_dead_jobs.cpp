@@ -2,6 +2,8 @@
 
 #include <algorithm>
 #include <iterator>
+#include <map>
+#include <memory>
 #include <utility>
 
 #include "transports/with_store/store_claims.hpp"
@@ -43,12 +45,24 @@ void both_dead_jobs::find_dead(const std::string& queue, std::vector<std::string
 void both_dead_jobs::revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
                                  reply<std::uint64_t> then) {
   const auto ask_store = [this, queue, ids, decide](std::uint64_t, const reply<std::uint64_t>& answer) {
-    const auto with_prefix = [decide](const browse_entry& dead) {
+    // By cursor, because a decision may be repeated. The store's thread fills it before the answer.
+    const auto replies = std::make_shared<std::map<std::string, pending_replies>>();
+    const auto in_store = [this, decide, replies, has_outbox = sql_.owner.is_own()](const browse_entry& dead) {
       dead_fate fate = decide(dead);
       fate.claim_prefix = store_claims::kSent;
+      replies->erase(dead.cursor);
+      if (fate.result)
+        replies->emplace(dead.cursor, sql_.replies.add_to(has_outbox ? &fate.notices : nullptr, {*fate.result}));
       return fate;
     };
-    sql_.store.dead().revise_dead(queue, ids, with_prefix, answer);
+    const auto on_revised = [this, replies, answer](std::uint64_t removed, const maybe_failure& why) {
+      if (why || replies->empty()) return answer(removed, why);
+      std::vector<pending_replies> all;
+      all.reserve(replies->size());
+      for (auto& [cursor, each] : *replies) all.push_back(std::move(each));
+      sql_.replies.send(all, [answer, removed] { answer(removed, {}); });
+    };
+    sql_.store.dead().revise_dead(queue, ids, in_store, on_revised);
   };
   const auto add = [](std::uint64_t& sum, std::uint64_t more) { sum += more; };
   of_broker_.revise_dead(queue, std::move(ids), std::move(decide), adding_store(sql_, std::move(then), ask_store, add));

@@ -28,6 +28,30 @@ std::vector<message> reply_outbox::add_to(settlement& s) const {
   return replies;
 }
 
+pending_replies reply_outbox::add_to(std::vector<message>* notices, std::vector<result_chunk> results) const {
+  pending_replies pending;
+  if (!broker_.behaviour().reply_queues) return pending;
+  const unix_ms now = calls_.events().wall();
+  for (result_chunk& chunk : results) {
+    if (notices == nullptr || !is_rpc_address(chunk.reply)) {
+      pending.others.push_back(std::move(chunk));
+    } else {
+      pending.in_outbox.push_back(owed_reply{std::move(chunk), now}.as_message(now, kLeftToReplier));
+      notices->push_back(pending.in_outbox.back());
+    }
+  }
+  return pending;
+}
+
+void reply_outbox::send(const std::vector<pending_replies>& all, const std::function<void()>& then) {
+  std::vector<result_chunk> others;
+  for (const pending_replies& each : all) {
+    send(each.in_outbox);
+    others.insert(others.end(), each.others.begin(), each.others.end());
+  }
+  others.empty() ? then() : broker_.push_results(others, then);
+}
+
 void reply_outbox::publish(const message& reply, const transport::done& then) {
   const auto on_answer = [then, open = calls_.begin()](const std::vector<publish_outcome>& outcomes) {
     const publish_outcome& outcome = outcomes.front();

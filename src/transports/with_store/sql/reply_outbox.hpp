@@ -14,6 +14,12 @@
 
 namespace leveret::core {
 
+/// What callers get of jobs that end without a settlement, such as cancelled ones.
+struct pending_replies {
+  std::vector<message> in_outbox;
+  std::vector<result_chunk> others;
+};
+
 class reply_outbox {
  public:
   /// `broker` is the broker alone.
@@ -24,6 +30,11 @@ class reply_outbox {
   [[nodiscard]] std::vector<message> add_to(settlement& s) const;
   /// Call it when that settlement is stored.
   void send(const std::vector<message>& replies);
+  /// Likewise without a settlement, and on any thread. `notices` are stored with the results. Null: workers of this
+  /// virtual host do not read the outbox.
+  [[nodiscard]] pending_replies add_to(std::vector<message>* notices, std::vector<result_chunk> results) const;
+  /// Calls `then` when the `others` are on their way.
+  void send(const std::vector<pending_replies>& all, const std::function<void()>& then);
   /// Takes a delivery of `kReplyOutbox`.
   void on_due(const delivery& d);
 

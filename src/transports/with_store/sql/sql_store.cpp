@@ -10,11 +10,11 @@
 #include "message/queue_names.hpp"
 #include "transports/consuming_purge.hpp"
 #include "transports/forwarding_transport.hpp"
-#include "transports/rpc_replies.hpp"
 #include "transports/with_store/deduplication/deduplication.hpp"
 #include "transports/with_store/shared_answer.hpp"
 #include "transports/with_store/sql/both_dead_jobs.hpp"
 #include "transports/with_store/sql/move_records.hpp"
+#include "transports/with_store/sql/replying_index.hpp"
 #include "transports/with_store/sql/store_queues.hpp"
 #include "transports/with_store/sql/stored_delays.hpp"
 #include "transports/with_store/sql/witness.hpp"
@@ -53,7 +53,7 @@ class sql_store_transport final : public forwarding_transport, parts::gate_store
 
   parts::dead_jobs& dead() override { return dead_; }
   parts::gate_store* gates() override { return this; }
-  parts::message_index* index() override { return sql_->store.index(); }
+  parts::message_index* index() override { return &index_; }
   parts::control& control() override { return *this; }
 
   void change_gates(gate_changes changes, reply<gate_answer> then) override {
@@ -131,17 +131,6 @@ class sql_store_transport final : public forwarding_transport, parts::gate_store
     sql_->store.release(std::move(parts[kFromStore]), answer.of(kFromStore));
   }
 
-  // For jobs that a command has ended. Its program may exit before the broker takes their replies.
-  void push_results(const std::vector<result_chunk>& results, const std::function<void()>& then) override {
-    const auto is_owed = [](const result_chunk& chunk) { return is_rpc_address(chunk.reply); };
-    if (std::none_of(results.begin(), results.end(), is_owed)) return broker_->push_results(results, then);
-    calls_->on_loop([this, results, then] {
-      sql_->owner.refresh([this, results, then] {
-        sql_->owner.hands_over() ? push_through_outbox(results, then) : broker_->push_results(results, then);
-      });
-    });
-  }
-
   // The broker comes first: the store lets parked jobs out, and they must not run.
   void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) override {
     std::vector<cancellation> copies = jobs;
@@ -200,18 +189,6 @@ class sql_store_transport final : public forwarding_transport, parts::gate_store
   }
 
  private:
-  void push_through_outbox(const std::vector<result_chunk>& results, const std::function<void()>& then) {
-    settlement owed;
-    owed.results = results;
-    std::vector<message> replies = sql_->replies.add_to(owed);
-    std::vector<result_chunk> others = to_push(std::exchange(owed.results, {}));
-    auto send = [this, replies = std::move(replies), others = std::move(others), then](bool, const maybe_failure&) {
-      sql_->replies.send(replies);  // also if the store has failed
-      others.empty() ? then() : broker_->push_results(others, then);
-    };
-    sql_->moves.add(std::move(owed), {}, std::move(send));
-  }
-
   // Leveret's own senders find a result in the store if it is not pushed after all. Other programs need the outbox.
   void settle_in_store(std::vector<settlement> all, std::function<void(std::vector<settle_outcome>)> then) {
     for (const settlement& s : all) {
@@ -292,6 +269,7 @@ class sql_store_transport final : public forwarding_transport, parts::gate_store
   const std::unique_ptr<sql_context> sql_;
   store_queues queues_;  // used on the loop
   both_dead_jobs dead_;
+  replying_index index_{*sql_, calls_};
   std::atomic<bool> is_closed_{false};
 };
 
