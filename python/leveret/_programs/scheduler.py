@@ -52,7 +52,11 @@ def main() -> int:
 
 def keep_alone(targets: Sequence[str], *, one_url: bool, log_level: str, log_format: str) -> int:
     """Keep the schedules of apps in this process, without a worker, until SIGTERM or Ctrl-C. Return the exit code."""
-    stopping = threading.Event()
+    arguments = argparse.Namespace(app=targets, one_url=one_url, log_level=log_level, log_format=log_format)
+    return _keep(arguments, threading.Event(), alone=True)
+
+
+def _stop_at_signals(stopping: threading.Event) -> None:
     others = signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1
     for number in (
         signal.SIGINT,
@@ -60,8 +64,6 @@ def keep_alone(targets: Sequence[str], *, one_url: bool, log_level: str, log_for
         *(each for each in others if signal.getsignal(each) == signal.SIG_DFL),
     ):
         signal.signal(number, lambda _number, _frame: stopping.set())
-    arguments = argparse.Namespace(app=targets, one_url=one_url, log_level=log_level, log_format=log_format)
-    return _keep(arguments, stopping, alone=True)
 
 
 def _keep(arguments: argparse.Namespace, stopping: threading.Event, *, alone: bool = False) -> int:
@@ -73,6 +75,8 @@ def _keep(arguments: argparse.Namespace, stopping: threading.Event, *, alone: bo
     set_up_log(arguments.log_level, arguments.log_format)
     try:
         apps = load_apps(arguments.app, one_url=arguments.one_url)
+        if alone:  # only now, because no handler could end an import that hangs in C
+            _stop_at_signals(stopping)
         _log.disabled = False  # logging.config.dictConfig disables all loggers that it does not name
         keeper = _connect(apps, stopping, alone=alone)
     except (TypeError, ValueError, ImportError) as error:
