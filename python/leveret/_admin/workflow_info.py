@@ -67,6 +67,7 @@ def workflow_info(client: Client, id_: object) -> WorkflowInfo:
     message, line = split_id(id_)
     details = find_job(client, f"{message}/{line}")
     kept = [] if details.gate is None else steps_of(client, details.gate, sys.maxsize).steps
+    kept = [step for step in kept if not (step.timed_out and step.kind == "step")]  # it would look like a success
     steps, job = tuple(_step(client, step) for step in kept), details.as_json()
     return WorkflowInfo(job["state"], details.parent, job.get("waits_for"), _time(job.get("parked_since")), steps)
 

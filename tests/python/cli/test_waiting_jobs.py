@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 import re
@@ -335,6 +336,32 @@ def test_a_job_that_waits_to_be_told_says_so_and_is_told(app, cli):
     assert (step["name"], step["kind"], step["result"]) == ("approved", "receive", {"days": 3})
     approve.options(id="leave-17").send()
     assert "steps" not in cli("jobs", "show", job.id, "--json")["job"]
+
+
+def test_steps_that_have_timed_out_are_shown(app, cli):
+    async def hang(scope):
+        scope.reschedule(0)
+        await asyncio.Event().wait()
+
+    @app.task
+    async def order() -> None:
+        job = leveret.current_job()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(HOUR) as timeout:
+                await job.step_async("card", hang, timeout)
+        with contextlib.suppress(ValueError):
+            await job.step_async("coupon", int, "x")
+        with contextlib.suppress(TimeoutError), job.timeout("payment", 0):
+            await job.step_async("transfer", str)
+        await job.step_async("invoice", str)
+
+    job = order.send()
+    work(app)
+    shown = cli("jobs", "show", job.id, "--json")["job"]["steps"]
+    outcomes = [(step["name"], step.get("timed_out")) for step in shown if step["kind"] == "step"]
+    assert outcomes == [("card", True), ("transfer", True), ("invoice", None)]
+    assert re.search(r"card +step .* timed out", cli("jobs", "show", job.id))
+    assert [step.name for step in app.workflow(job.id).steps] == ["payment", "invoice"]
 
 
 def test_a_job_that_sleeps_says_until_when(app, cli):

@@ -14,7 +14,7 @@ from leveret._admin.jobs.stored import for_people
 from leveret._base.clock import now
 from leveret._base.job_ids import shown_id
 from leveret._jobs.states import UNFINISHED
-from leveret._jobs.steps_format import DEADLINE, STEP, UNTIL, WOKEN, entries, read_step
+from leveret._jobs.steps_format import DEADLINE, FAILED, STEP, UNTIL, WOKEN, entries, read_step
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -30,6 +30,8 @@ _TIMED_BYTES = 8 << 20
 """For a page of steps, so many bytes of children's results are read to tell when groups have ended."""
 _OF_AN_END = 400
 """What each child counts in addition, so that it ends after about 20,000 small results."""
+_TIMED_OUT = b'{"kind":"step","timed_out":true}'
+"""Stands for a stored timeout, which does not say what kind of call it has ended."""
 _CURSOR = re.compile(r"([0-9]{10})\.([0-9]{1,7})")
 """The key of a message of children, and how many of its lines to leave out."""
 
@@ -65,7 +67,7 @@ class KeptStep(NamedTuple):
     """When a sleep ends, or the deadline of a `job.timeout`."""
     group: Group | None
     began: int | None = None
-    """None for a function's step that an earlier release has stored."""
+    """None for a function's step that has timed out, or that an earlier release has stored."""
     ended: int | None = None
     """None while a sleep or children go on, and if there are too many children to tell."""
 
@@ -114,6 +116,21 @@ class _Timed(msgspec.Struct):
     ms: int | None = None
 
 
+class _Failure(msgspec.Struct):
+    """A part of `StoredError` in leveret._workflows.journal.step_errors."""
+
+    result: tuple[list[str], msgspec.Raw, msgspec.Raw] | None = None
+    at: int = 0
+    cancelled_after: float = 0
+    timeout: int = 0
+
+    @property
+    def is_timeout(self) -> bool:
+        if self.cancelled_after:
+            return self.timeout > 0
+        return self.result is not None and "builtins.TimeoutError" in self.result[0]
+
+
 def steps_gate(client: Client, job: str) -> StepsGate | None:
     """Return the gate of the last job with an id that has kept steps. The id is as the broker writes it."""
     found: list[tuple[int, str, bool]] = []
@@ -130,12 +147,14 @@ def steps_of(client: Client, gate: str, limit: int, before: int | None = None) -
     The store sorts them by name, so this reads all: at most 10,000. Only those of the page stay in memory.
     """
     times = {key: at for key, _, _, at in entries(client, gate, STEP)}
-    # Within a millisecond, "turn 9" comes before "turn 10", and a deadline before its steps.
-    shown = (key for key in times if key.startswith((STEP, DEADLINE)))
+    times |= {key: at for key, at in _timed_out(client, gate) if STEP + key.removeprefix(FAILED) not in times}
+    # Within a millisecond, "turn 9" comes before "turn 10", and a deadline or a timeout before the next step.
+    shown = (key for key in times if key.startswith((STEP, DEADLINE, FAILED)))
     order = sorted(shown, key=lambda key: (times[key], key.startswith(STEP), len(key), key))
     first = max(0, len(order) - limit) if before is None else before
     keys = order[first : first + limit]
-    read = [(key.partition(" ")[2], at, read_step(value), value) for key, value, at in _values(client, gate, keys)]
+    values = ((key, _TIMED_OUT if key.startswith(FAILED) else value) for key, value, _ in _values(client, gate, keys))
+    read = [(key.partition(" ")[2], times[key], read_step(value), value) for key, value in values]
     ends = [_core.ends_gate(step.group) for _, _, step, _ in read if step.group]
     groups = {group.id: group for group in map(_group, client.read_gates(ends) if ends else ())}
     steps = [
@@ -153,6 +172,15 @@ def steps_of(client: Client, gate: str, limit: int, before: int | None = None) -
     ended = _last_ends(client, [step.group for step in reversed(steps) if step.group])
     timed = [_with_times(step, value, times, ended) for step, (_, _, _, value) in zip(steps, read, strict=True)]
     return Steps(timed, first, len(order))
+
+
+def _timed_out(client: Client, gate: str) -> Iterator[tuple[str, int]]:
+    """Yield the key and the time of each stored failure that is the timeout of a step."""
+    for key, value, _, at in entries(client, gate, FAILED, limit=1):
+        if not key.startswith(FAILED):
+            return
+        if "\t" not in key and (failure := msgspec.json.decode(value, type=_Failure)).is_timeout:
+            yield key, min(at, failure.at // 1000 or at)
 
 
 def _with_times(step: KeptStep, value: bytes, times: Mapping[str, int], groups: Mapping[str, int]) -> KeptStep:
