@@ -89,12 +89,19 @@ core::sent_job send_with_waiter(const client_handle& self, const timed_envelope&
   return std::move(*sent);
 }
 
+void run_signal_handlers() {
+  with_gil([] {
+    if (PyErr_CheckSignals() != 0) throw nb::python_error();
+  });
+}
+
 python_place send_and_wait(const client_handle& self, const timed_envelope& e, std::string_view group,
                            std::string_view line) {
   try {
-    const core::sent_job sent = self.has_waiter()
-                                    ? send_with_waiter(self, e, group, line)
-                                    : without_gil(self, [&](core::client& c) { return c.send(e.now(), group, line); });
+    const core::sent_job sent =
+        self.has_waiter()
+            ? send_with_waiter(self, e, group, line)
+            : without_gil(self, [&](core::client& c) { return c.send(e.now(), group, line, run_signal_handlers); });
     const core::published at = place_of(sent);
     return nb::make_tuple(lossy_text(at.id), line_of(sent), at.jobs);
   } catch (const error&) {

@@ -60,28 +60,28 @@ published client::publish(const envelope& e, std::string_view lines, std::uint32
   return message;
 }
 
-sent_job client::send(const envelope& e, std::string_view group, std::string_view line) {
+sent_job client::send(const envelope& e, std::string_view group, std::string_view line,
+                      const std::function<void()>& check) {
   state& s = *state_;
-  struct {
-    staggered_wakeup& senders;
+  struct awaited {
     staggered_wakeup::waiter sender;
     sent_job job;
     publish_outcome outcome;
-  } answer{s.senders, {}, {}, {}};
-  // Everything is captured by reference, to avoid an allocation for each job.
+  };
+  const auto answer = std::make_shared<awaited>();  // it may come after `check` has ended this call
   const auto hand_over = [&] {
     s.hand_over(e, group, line,
-                [&answer](const published& message, std::uint32_t number, const publish_outcome& outcome) {
-                  answer.job = {message, number, outcome.existing};
-                  answer.outcome = outcome;
-                  answer.senders.answered(answer.sender);
+                [&s, answer](const published& message, std::uint32_t number, const publish_outcome& outcome) {
+                  answer->job = {message, number, outcome.existing};
+                  answer->outcome = outcome;
+                  s.senders.answered(answer->sender);
                 });
   };
   // This thread only waits for the answer, so the transport may use it to store the job: docs/adr/0024.
   s.broker->lend_thread(std::cref(hand_over));
-  s.senders.wait(answer.sender);
-  if (answer.outcome.status != publish_status::accepted) throw_outcome(answer.outcome);
-  return std::move(answer.job);
+  s.senders.wait(answer->sender, check);
+  if (answer->outcome.status != publish_status::accepted) throw_outcome(answer->outcome);
+  return std::move(answer->job);
 }
 
 void client::send_soon(const envelope& e, std::string_view group, std::string_view line,

@@ -99,7 +99,9 @@ class client {
   /// sent at the same time share messages (coalescer.hpp). The first caller that asks for a message's results gets
   /// them. So if callers need results, choose groups whose members ask together. Throws as `publish`, and unsupported
   /// if a job claims a key and the broker cannot store keys.
-  sent_job send(const envelope& e, std::string_view group, std::string_view line);
+  /// A long wait calls `check` now and then, without any lock. Its exception ends the wait, but not the send.
+  sent_job send(const envelope& e, std::string_view group, std::string_view line,
+                const std::function<void()>& check = {});
   /// As `send`, without waiting. Calls `then` on a thread of the client, with the exception that `send` would throw, or
   /// null. Throws closed.
   void send_soon(const envelope& e, std::string_view group, std::string_view line,

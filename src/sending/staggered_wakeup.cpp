@@ -2,12 +2,20 @@
 
 #include <algorithm>
 #include <chrono>
+#include <ctime>
 #include <vector>
 
 namespace leveret::core {
 namespace {
 
 constexpr std::chrono::milliseconds kLongestWaking{1};
+constexpr std::chrono::milliseconds kCheckWaiterEvery{100};
+
+bool is_posted_soon(sem_t& semaphore) {
+  const std::chrono::nanoseconds at = std::chrono::system_clock::now().time_since_epoch() + kCheckWaiterEvery;
+  const timespec until{at / std::chrono::seconds(1), (at % std::chrono::seconds(1)).count()};
+  return ::sem_timedwait(&semaphore, &until) == 0;
+}
 
 }  // namespace
 
@@ -18,6 +26,7 @@ void staggered_wakeup::answered(waiter& w) {
   waiter* first = nullptr;
   {
     const std::lock_guard<std::mutex> lock(mutex_);
+    if (w.state_ == waiter::state::left) return;
     w.state_ = waiter::state::answered;
     next_.push_back(&w);
     if (!waking_) {
@@ -29,7 +38,24 @@ void staggered_wakeup::answered(waiter& w) {
   wake(first);
 }
 
-void staggered_wakeup::wait(waiter& w) {
+void staggered_wakeup::sleep(waiter& w, const std::function<void()>& check) {
+  try {
+    while (check ? !is_posted_soon(w.wake_) : ::sem_wait(&w.wake_) != 0) {
+      if (check) check();
+    }
+  } catch (...) {
+    std::unique_lock<std::mutex> lock(mutex_);
+    if (w.state_ == waiter::state::waits) {
+      w.state_ = waiter::state::left;
+    } else {
+      lock.unlock();
+      wait(w);  // it has its answer, and may have to wake the next one
+    }
+    throw;
+  }
+}
+
+void staggered_wakeup::wait(waiter& w, const std::function<void()>& check) {
   {
     const std::lock_guard<std::mutex> lock(mutex_);
     if (w.state_ == waiter::state::answered) {  // the thread is running, and need not be woken
@@ -37,8 +63,7 @@ void staggered_wakeup::wait(waiter& w) {
       return;
     }
   }
-  while (::sem_wait(&w.wake_) != 0) {  // a signal handler ran
-  }
+  sleep(w, check);
   waiter* behind = nullptr;
   {
     const std::lock_guard<std::mutex> lock(mutex_);

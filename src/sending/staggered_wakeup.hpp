@@ -9,6 +9,7 @@
 
 #include <cstdint>
 #include <deque>
+#include <functional>
 #include <mutex>
 
 #include "base/loop.hpp"
@@ -28,7 +29,7 @@ class staggered_wakeup {
 
    private:
     friend class staggered_wakeup;
-    enum class state : std::uint8_t { waits, answered, woken };
+    enum class state : std::uint8_t { waits, answered, woken, left };
 
     // A semaphore, because a thread woken by a condition variable must first take the lock, which the waking thread
     // still holds.
@@ -41,12 +42,14 @@ class staggered_wakeup {
   /// The waiter's answer has come. Call it once for each waiter.
   void answered(waiter& w);
   /// Blocks until the answer is there. Then the waiter may be destroyed.
-  void wait(waiter& w);
+  /// Calls `check` after each signal and every 100 ms. If that throws, the waiter must live until it is `answered`.
+  void wait(waiter& w, const std::function<void()>& check = {});
   /// Wakes all threads whose answers have come. Call it when the loop has ended, and cannot do this after a
   /// millisecond.
   void release();
 
  private:
+  void sleep(waiter& w, const std::function<void()>& check);
   // Called with the lock.
   [[nodiscard]] waiter* take_next();
   void watch();

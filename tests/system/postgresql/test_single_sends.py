@@ -143,6 +143,36 @@ def test_signals_do_not_shorten_the_patience_of_a_send(site):
     assert uses(site) == [1, 2, 3, 4]
 
 
+@pytest.mark.parametrize("sent_before", [0, 3], ids=["it prepares", "it is prepared"])
+@pytest.mark.parametrize("fails", [False, True], ids=["stored", "cancelled by the server"])
+def test_a_signal_handler_runs_during_a_slow_send_which_keeps_its_connection(site, sent_before, fails):
+    waiting = "pg_locks WHERE relation = 'uses'::regclass AND NOT granted"
+
+    def interrupt():
+        until(lambda: site.count(waiting), "the send waits")
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGURG)
+
+    def release(*_):
+        with holder:
+            holder.execute(f"SELECT pg_cancel_backend(pid) FROM {waiting} AND {fails}")  # noqa: S608 - constants
+
+    site.sql(HOLD)
+    with site.connect() as connection:  # declares the queue
+        site.app.tasks["note"].options(transaction=connection).send(site.file, 9)
+    send(site, range(sent_before))
+    holder = site.connect()
+    holder.execute("LOCK uses")
+    usual = signal.signal(signal.SIGURG, release)
+    try:
+        with ThreadPoolExecutor() as pool:
+            pool.submit(interrupt)
+            send(site, [3, 4])
+    finally:
+        signal.signal(signal.SIGURG, usual)
+    assert site.count("body") == sent_before + 3
+    assert uses(site)[-1] == sent_before + 2 + fails
+
+
 def test_only_a_caller_who_waits_tells_the_workers(site):
     def next_text():
         return [each.payload for each in listener.notifies(timeout=PATIENCE, stop_after=1)]

@@ -19,6 +19,7 @@ namespace leveret::core::postgresql {
 namespace {
 
 constexpr std::chrono::milliseconds kAskEvery{20};
+constexpr std::chrono::milliseconds kLeaveStatementAfter = 25 * kAskEvery;
 
 /// A forked child closes its copies of the sockets. Otherwise the parent's session and its lock would outlive the
 /// parent.
@@ -104,14 +105,26 @@ void connection::lose() const {
 }
 
 rows connection::query(const std::string& sql, const std::vector<argument>& arguments, const std::string& name) {
+  const bool may_leave = std::exchange(may_leave_, false);
   std::vector<std::string_view> values;
   values.reserve(arguments.size());
   for (const argument& each : arguments) {
     if (each.bytes().size() > INT32_MAX / 2) throw sql_error("54000", "a statement may have at most 1 GiB");
     values.push_back(each.bytes());
   }
-  if (name.empty() || prepared_.count(name) != 0) return answer(send(sql, values, 1, name));
-  return pipeline({{sql, values, name}}).front().get().value_or(rows());
+  if (name.empty() || prepared_.count(name) != 0) {
+    if (send(sql, values, 1, name) == 0) lose();
+    rest_ = [this] { return answer(1); };
+  } else {
+    rest_ = [this, names = send_pipeline({{sql, values, name}})] {
+      return read_pipeline(names).front().get().value_or(rows());
+    };
+  }
+  if (may_leave) {
+    flush(true);
+    while (pq().is_busy(conn_) != 0) await(POLLIN, true);
+  }
+  return resume();
 }
 
 rows connection::query_text(const std::string& sql, const std::vector<std::string>& arguments) {
@@ -138,22 +151,31 @@ int connection::send(const std::string& sql, const std::vector<std::string_view>
 }
 
 std::vector<sql_outcome> connection::pipeline(const std::vector<piped>& all) {
+  return read_pipeline(send_pipeline(all));
+}
+
+std::vector<std::string> connection::send_pipeline(const std::vector<piped>& all) {
   if (pq().enter_pipeline(conn_) == 0) lose();
-  std::vector<bool> is_new;
-  is_new.reserve(all.size());
+  std::vector<std::string> new_names;
+  new_names.reserve(all.size());
   for (const piped& each : all) {
-    is_new.push_back(!each.name.empty() && prepared_.insert(each.name).second);
-    if (is_new.back() && pq().send_prepare(conn_, each.name.c_str(), each.sql.c_str(), 0, nullptr) == 0) lose();
+    const bool is_new = !each.name.empty() && prepared_.insert(each.name).second;
+    new_names.push_back(is_new ? each.name : std::string());
+    if (is_new && pq().send_prepare(conn_, each.name.c_str(), each.sql.c_str(), 0, nullptr) == 0) lose();
     if (send(each.sql, each.values, 1, each.name) == 0) lose();
   }
   if (pq().sync_pipeline(conn_) == 0) lose();
+  return new_names;
+}
+
+std::vector<sql_outcome> connection::read_pipeline(const std::vector<std::string>& new_names) {
   flush();
-  std::vector<sql_outcome> outcomes(all.size());
-  for (std::size_t i = 0; i < all.size(); ++i) {
-    const sql_outcome preparing = is_new[i] ? read_outcome() : sql_outcome();
+  std::vector<sql_outcome> outcomes(new_names.size());
+  for (std::size_t i = 0; i < new_names.size(); ++i) {
+    const sql_outcome preparing = new_names[i].empty() ? sql_outcome() : read_outcome();
     outcomes[i] = read_outcome();
-    if (!is_new[i] || preparing.found) continue;
-    prepared_.erase(all[i].name);
+    if (new_names[i].empty() || preparing.found) continue;
+    prepared_.erase(new_names[i]);
     outcomes[i] = preparing;
   }
   for (sql_outcome commit = read_outcome(); commit.refused; commit = read_outcome()) outcomes.back() = commit;
@@ -169,10 +191,10 @@ rows connection::answer(int was_sent) {
   return std::move(last.found).value_or(rows());
 }
 
-void connection::flush() {
+void connection::flush(bool may_leave) {
   for (int unsent = pq().flush(conn_); unsent != 0; unsent = pq().flush(conn_)) {
     if (unsent < 0) lose();
-    await(POLLIN | POLLOUT);
+    await(POLLIN | POLLOUT, may_leave);
   }
 }
 
@@ -202,7 +224,7 @@ sql_outcome connection::read_outcome() {
 }
 
 // Counts its waits, so that the time in which this process was stopped is not the server's silence.
-void connection::await(short events) {
+void connection::await(short events, bool may_leave) {
   pollfd watched{socket_, events, 0};
   auto awake = std::chrono::system_clock::now();
   for (auto waited = kAskEvery; !is_ready_soon(watched); waited += kAskEvery) {
@@ -213,6 +235,7 @@ void connection::await(short events) {
     if (const auto before = std::exchange(awake, std::chrono::system_clock::now()); awake - before > kFrozenAfter) {
       waited = std::max(waited, patience_.silence - kSilenceAfterFreeze);
     }
+    if (may_leave && waited == kLeaveStatementAfter) throw statement_left();  // not in the short wait after a freeze
     if (waited < patience_.silence) continue;
     throw connection_lost("it did not answer for " + std::to_string(waited.count() / 1000) + " s");
   }

@@ -22,6 +22,12 @@ class connection_lost : public std::runtime_error {
   using std::runtime_error::runtime_error;
 };
 
+/// A statement goes on without its caller: see `connection::allow_leaving`.
+class statement_left : public std::runtime_error {
+ public:
+  statement_left() : std::runtime_error("the statement still runs") {}
+};
+
 /// The server refused a statement, which changed nothing.
 class sql_error : public std::runtime_error {
  public:
@@ -94,6 +100,12 @@ class connection {
   /// Runs statements in one round trip. An error skips the rest. Needs libpq 14. Throws connection_lost.
   std::vector<sql_outcome> pipeline(const std::vector<piped>& all);
 
+  /// Lets the next `query` throw statement_left if the server is silent for half a second. The next use of the
+  /// connection must then be `resume`, which ends as that `query` would have.
+  void allow_leaving() noexcept { may_leave_ = true; }
+  [[nodiscard]] bool was_left() const noexcept { return rest_ != nullptr; }
+  rows resume() { return std::exchange(rest_, nullptr)(); }
+
   /// Changes `patience::silence`, and returns what it was.
   std::chrono::milliseconds allow_silence(std::chrono::milliseconds most) {
     return std::exchange(patience_.silence, most);
@@ -108,16 +120,21 @@ class connection {
  private:
   int send(const std::string& sql, const std::vector<std::string_view>& values, int format,
            const std::string& name = {});
+  /// Returns for each statement the name under which it is being prepared, or an empty one.
+  std::vector<std::string> send_pipeline(const std::vector<piped>& all);
+  std::vector<sql_outcome> read_pipeline(const std::vector<std::string>& new_names);
   rows answer(int was_sent);
-  void flush();
+  void flush(bool may_leave = false);
   sql_outcome read_outcome();
-  void await(short events);
+  void await(short events, bool may_leave = false);
   [[noreturn]] void lose() const;
 
   patience patience_;
   pg_conn* conn_ = nullptr;
   int socket_ = -1;
   std::unordered_set<std::string> prepared_;
+  std::function<rows()> rest_;  // reads the answer to a `query`
+  bool may_leave_ = false;
   bool is_read_only_ = false;  // by a setting of the role
 };
 

@@ -128,7 +128,7 @@ std::string session::name_of(const char* function, const std::string& sql) const
 }
 
 rows session::transact(const std::string& sql, const std::vector<argument>& arguments, const std::string& name) {
-  if (!sets_isolation_ && sets_role_.empty()) return connection_.query(sql, arguments, name);
+  if (!wraps_calls()) return connection_.query(sql, arguments, name);
   try {
     // The functions need a new snapshot for each query.
     connection_.script("BEGIN ISOLATION LEVEL READ COMMITTED; " + sets_role_ +

@@ -50,6 +50,7 @@ class session {
   /// large statement first extends the heartbeat and the roles of the owner that `keep_alive` has named.
   void expect_bytes(std::size_t bytes);
   void keep_alive(std::int64_t owner) noexcept { owner_ = owner; }
+  [[nodiscard]] bool keeps_alive() const noexcept { return owner_ != 0; }
   /// Asks the server only until it has found the queue, because queues are never removed.
   [[nodiscard]] bool has_queue(const std::string& name);
   void declare(const std::string& name);
@@ -74,6 +75,8 @@ class session {
   [[nodiscard]] std::int64_t id() const noexcept { return id_; }
   /// Whether the connection has a server process to itself.
   [[nodiscard]] bool is_direct() const noexcept { return !process_.empty() || to_.keeps_session; }
+  /// Whether a `call` takes several statements, to set its role or its isolation level.
+  [[nodiscard]] bool wraps_calls() const noexcept { return sets_isolation_ || !sets_role_.empty(); }
   /// Identifies that process; empty behind a pooler.
   [[nodiscard]] const std::string& process() const noexcept { return process_; }
   /// `database_id()` and `server_id()` of basics.sql.

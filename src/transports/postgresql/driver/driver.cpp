@@ -60,7 +60,7 @@ void driver::start(std::vector<activity*> activities) {
 
 bool driver::hand_in(std::function<void()> note) { return add_note(std::move(note), true); }
 
-// A lent thread can leave a statement only by giving up the connection. So it gets no work with a short deadline.
+// A lent thread can leave some statements only by giving up the connection. So it gets no work with a short deadline.
 bool driver::offer(std::function<void()> note, time_point deadline) {
   const bool is_taken = current_loan.to == this && deadline != kNever && deadline > now() + max_silence();
   if (is_taken) current_loan = {nullptr, deadline};
@@ -90,13 +90,16 @@ bool driver::work_in_place(activity& doing, time_point deadline) {
   lent_until_ = deadline;
   try {
     doing.work(*session_);
+  } catch (const statement_left&) {
+    left_work_ = &doing;
+    may_lend_ = false;
   } catch (const connection_lost& e) {
     on_broken(e);
   }
   lent_until_ = kNever;
   last_work_ = now();
   const auto can_wait = [this](activity* each) { return each->prepare() >= sleeps_until_ && !each->has_work(); };
-  return session_ && std::all_of(activities_.begin(), activities_.end(), can_wait);
+  return session_ && left_work_ == nullptr && std::all_of(activities_.begin(), activities_.end(), can_wait);
 }
 
 bool driver::add_note(std::function<void()> note, bool wakes) {
@@ -298,7 +301,7 @@ void driver::sleep(time_point until, std::unique_lock<std::mutex>& in_round) {
   if (session_) until = std::min(until, now() + kFrozenAfter / 2);
   const std::chrono::nanoseconds time = std::max<std::chrono::nanoseconds>(until - now(), {});
   const timespec timeout{time / std::chrono::seconds(1), (time % std::chrono::seconds(1)).count()};
-  const bool may_lend = session_ && !session_->listens();
+  const bool may_lend = session_ && !session_->listens() && !session_->wraps_calls();
   const short events = may_lend ? short{POLLRDHUP} : short{POLLIN};
   pollfd watched[] = {{wakeup_, POLLIN, 0}, {session_ ? session_->raw().socket() : -1, events, 0}};
   sleeps_until_ = until;
@@ -307,6 +310,7 @@ void driver::sleep(time_point until, std::unique_lock<std::mutex>& in_round) {
   const int ready = ::ppoll(watched, 2, &timeout, nullptr);
   may_lend_ = false;
   in_round.lock();
+  if (left_work_ != nullptr) return std::exchange(left_work_, nullptr)->work(*session_);
   if (ready <= 0) return;
   if (watched[0].revents != 0) os::clear_event(wakeup_);
   if (watched[1].revents != 0) read_notifications(true);

@@ -68,6 +68,8 @@ class driver {
   [[nodiscard]] bool offer(std::function<void()> note, time_point deadline);
   /// As transport::lend_thread. If `hand_over` makes an offer while the thread sleeps, the caller works for `doing`.
   void lend_thread(const std::function<void()>& hand_over, activity& doing);
+  /// Whether such a caller works now. If it throws statement_left, the thread calls `work` again before anything else.
+  [[nodiscard]] bool is_lent() const { return lent_until_ != kNever; }
   void close(time_point deadline);
   [[nodiscard]] bool is_closing() const;
   [[nodiscard]] health how_it_is() const;
@@ -130,6 +132,7 @@ class driver {
   int wakeup_ = -1;
   time_point sleeps_until_;
   time_point lent_until_ = kNever;
+  activity* left_work_ = nullptr;
   // Guards all above, and the activities. The thread holds it unless it sleeps. Other threads never wait for it.
   std::mutex round_mutex_;
   std::atomic<bool> may_lend_{false};  // the thread sleeps, and an answer of the server would not wake it

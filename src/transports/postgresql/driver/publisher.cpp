@@ -94,10 +94,11 @@ void publisher::work(session& db) {
     return;
   }
   try {
+    if (db.raw().was_left()) return on_stored(db.raw().resume().first().view(0));
     const rows receipt = db.call("v1_receipt", {expires_, token_});
     receipt.first().is_null(0) ? return_open() : on_stored(receipt.first().view(0));
   } catch (const sql_error&) {
-    retry_at_ = driver_.now() + kRetryPublish;  // the statement still runs
+    retry_at_ = driver_.now() + kRetryPublish;  // the statement still runs, or the receipt will show its failure
   }
 }
 
@@ -129,6 +130,8 @@ void publisher::send(session& db) {
   token_ = random_id();
   expires_ = db.now() + (last - now) / std::chrono::milliseconds(1) + kReceiptMargin.count();
   faults::hit(faults::point::before_commit);
+  // So that the program can handle signals. An owner's call may begin with another statement: see `expect_bytes`.
+  if (driver_.is_lent() && !db.keeps_alive()) db.raw().allow_leaving();
   const rows stored = db.call("v1_publish", {db.database(), expires_, token_, all.messages, all.results});
   faults::hit(faults::point::after_commit);
   on_stored(stored.first().view(0));

@@ -160,6 +160,13 @@ offer_fate offers::withdraw() {
   return last == offer_state::open || last == offer_state::not_stored ? offer_fate::not_stored : offer_fate::unknown;
 }
 
+bool offers::withdraw_unstored() {
+  std::atomic<std::uint64_t>& offer = seat_.slot_at(seat_.index()).offer;
+  std::uint64_t word = offer.load();
+  const bool is_free = state_of(word) == offer_state::open || state_of(word) == offer_state::not_stored;
+  return is_free && offer.compare_exchange_strong(word, 0);
+}
+
 receipt offers::own_receipt() const { return receipt_for(seat_.index(), offered_); }
 
 receipt offers::receipt_for(std::uint32_t slot, std::uint64_t word) const {

@@ -59,6 +59,8 @@ class offers {
   [[nodiscard]] bool offer(const message& m, turn_watch& watch, std::chrono::milliseconds patience);
   [[nodiscard]] bool is_stored() const;
   [[nodiscard]] offer_fate withdraw();
+  /// Withdraws the offer only if it is certain that no writer stores it.
+  [[nodiscard]] bool withdraw_unstored();
   /// What the database has if the last offer was stored.
   [[nodiscard]] receipt own_receipt() const;
 

@@ -21,6 +21,11 @@ class shared_commits {
   /// Returns true if another process has stored the message. With the write lock, the receipt shows what a silent
   /// writer has done.
   [[nodiscard]] bool withdraw(publish_op& op, bool has_lock);
+  /// Returns false if the offer stays, because another process may have stored the message.
+  [[nodiscard]] bool withdraw_unstored() {
+    is_offered_ = is_offered_ && !file_.offered.withdraw_unstored();
+    return !is_offered_;
+  }
 
   // As a writer.
   void store_offers(intake& into);

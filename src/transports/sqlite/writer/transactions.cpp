@@ -15,6 +15,8 @@ constexpr std::size_t kTransactionBytes = 8u << 20;
 constexpr std::chrono::milliseconds kTurnPatience{1000};
 constexpr std::chrono::milliseconds kSayLocked{50};
 constexpr std::chrono::milliseconds kSayAgain{200};
+/// Then a program's thread leaves the wait to the writer's, so that it can handle signals.
+constexpr std::chrono::milliseconds kLentThreadWaits{250};
 constexpr std::chrono::seconds kTrimLook{5};
 constexpr std::chrono::minutes kWarnAgain{10};
 
@@ -22,6 +24,12 @@ std::size_t bytes_of(const write_op& op) {
   if (const auto* gates = std::get_if<change_gates_op>(&op)) return gates->bytes;
   const auto* publish = std::get_if<publish_op>(&op);
   return publish == nullptr ? 0 : publish->bytes;
+}
+
+/// Whether it could expire before another thread has learned who has the lock, which its error names.
+bool expires_soon(const write_op& op, loop::clock::time_point now) {
+  const auto* publish = std::get_if<publish_op>(&op);
+  return publish != nullptr && publish->deadline < now + kTurnPatience;
 }
 
 /// Whether losing the commit in a power cut does no harm, because the messages are where they were.
@@ -71,7 +79,8 @@ void transactions::end_rest() {
   subs_.note_rings(kQueueInterests);
 }
 
-bool transactions::run() {
+bool transactions::run(bool is_lent) {
+  is_lent_ = is_lent;
   if (rest_.is_on() && steady::now() < rest_.until() && may_rest()) return false;
   end_rest();
   bool needed = false;
@@ -229,6 +238,8 @@ bool transactions::wait_for_lock() {
       refuse_late_changes(why);
       file_.out.flush();
       if (inbox_.is_overdue(file_.events.now()) || (writes_.empty() && !is_needed())) return false;
+      const bool may_leave = is_lent_ && (writes_.empty() || !expires_soon(writes_.back(), file_.events.now()));
+      if (may_leave && now - start >= kLentThreadWaits && shared_.withdraw_unstored()) return false;
     }
     const outside_sqlite outside;
     std::this_thread::sleep_for(pause);

@@ -37,8 +37,8 @@ class transactions {
         while_locked_(std::move(while_locked)) {}
 
   void add(write_op&& op);
-  /// Runs a transaction. Returns false if none was needed.
-  bool run();
+  /// Runs a transaction. Returns false if none was needed. A thread that `is_lent` does not wait long for the lock.
+  bool run(bool is_lent);
   void tick(steady::time_point now);
   /// Takes the doorbell's marks. Any mark ends a rest.
   void take_rings();
@@ -89,6 +89,7 @@ class transactions {
   deliveries& held_;
   watchers& watchers_;
   const std::function<void()> while_locked_;
+  bool is_lent_ = false;
   intake intake_{file_, limits_};
   expiry expiry_{file_.db};
   shared_commits shared_{file_};

@@ -55,7 +55,7 @@ void writer::lend_thread(const std::function<void()>& hand_over) {
   if (inbox_.empty()) return;
   const signals_blocked blocked;  // as in the thread: no signal handler may run during a commit
   const inside_sqlite inside;
-  round();
+  round(true);
   writes_.take_published();  // the thread need not linger for this sender
 }
 
@@ -80,7 +80,7 @@ void writer::run() {
   finish();
 }
 
-bool writer::round() {
+bool writer::round(bool is_lent) {
   faults::hit(faults::point::round);
   writes_.take_rings();
   take_inbox();
@@ -89,7 +89,7 @@ bool writer::round() {
   } catch (const database_error& e) {
     file_.status.fail(e);
   }
-  const bool worked = writes_.run();
+  const bool worked = writes_.run(is_lent);
   serve_others();
   watchers_.serve_cancelled();
   held_.deliver();

@@ -55,7 +55,7 @@ class writer {
 
   void run();
   /// Steps 1 to 8 except for the sleep. Returns false if no transaction was needed.
-  bool round();
+  bool round(bool is_lent = false);
   void take_inbox();
   void update_interest() { file_.here.set_interest(subs_.interest() | watchers_.interest()); }
   void tick();
