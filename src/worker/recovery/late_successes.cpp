@@ -18,7 +18,6 @@ namespace {
 constexpr std::chrono::seconds kSlowSettlement{2};
 /// Pauses double, so all of them together take about an hour.
 constexpr std::chrono::minutes kLastPauseOfLooks{40};
-constexpr std::chrono::seconds kLateNoticeWithin{30};
 
 std::string_view only_line(const message& m) { return m.data.view().substr(0, m.data.view().find('\n')); }
 
@@ -101,7 +100,7 @@ void late_successes::mark_as_done(const success_ptr& s, const browse_entry& dead
   dead_fate done;
   done.stays = false;
   if (!what.results.empty()) done.result = what.results.front();
-  if (!what.notices.empty()) done.notice = what.notices.front();
+  done.notices = what.notices;
   const auto decide = [done, record = dead.record](const browse_entry& each) {
     return each.record == record ? done : dead_fate();
   };
@@ -129,10 +128,6 @@ void late_successes::store_rest(const success& s) {
     return [this](const auto&...) { end_call(); };
   };
   if (!what.records.empty()) c_.broker.results()->keep_results(what.records, call());
-  if (what.notices.size() > 1) {
-    c_.broker.publish(std::vector<message>(what.notices.begin() + 1, what.notices.end()),
-                      c_.events.now() + kLateNoticeWithin, call());
-  }
   if (!what.gates || what.gates->finished.empty()) return;
   gate_changes steps;
   steps.sealed = what.gates->sealed;
