@@ -31,7 +31,7 @@ COPIED = (
 EMPTY = (
     "benchmarks/codec.cpp",
     "bindings/empty.cpp",
-    *(f"fuzz/{name}.cpp" for name in ("pages", "postgresql", "properties", "replay", "rows", "verdicts")),
+    *(f"fuzz/{source.name}" for source in ROOT.glob("fuzz/*.cpp")),
     "tests/conformance/empty.cpp",
     "tests/cpp/base/empty_test.cpp",
     "tests/cpp/main.cpp",
