@@ -143,6 +143,24 @@ TEST_F(sqlite_offers, a_message_arrives_as_it_was_offered) {
   EXPECT_EQ(got.headers[0].name + "=" + got.headers[0].value, "name=value");
 }
 
+TEST_F(sqlite_offers, a_sender_that_stops_waiting_takes_back_only_a_message_that_no_writer_has_taken) {
+  party sender(folder_.file());
+  party writer(folder_.file());
+  ASSERT_TRUE(offer(sender, make_message("q", "x\n", "open")));
+  EXPECT_TRUE(sender->withdraw_unstored());
+  EXPECT_TRUE(writer->collect().empty());
+
+  ASSERT_TRUE(offer(sender, make_message("q", "x\n", "taken")));
+  EXPECT_EQ(writer->collect().size(), 1u);
+  EXPECT_FALSE(sender->withdraw_unstored());
+  EXPECT_EQ(sender->withdraw(), offer_fate::unknown);
+
+  ASSERT_TRUE(offer(sender, make_message("q", "x\n", "stored")));
+  transact();
+  EXPECT_FALSE(sender->withdraw_unstored());
+  EXPECT_EQ(consume(1), std::multiset<std::string>{"stored"});
+}
+
 TEST_F(sqlite_offers, a_message_ends_once_if_the_writer_is_killed_before_or_after_its_commit) {
   for (const bool committed : {false, true}) {
     for (const bool sender_first : {false, true}) {
