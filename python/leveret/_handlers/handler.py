@@ -190,6 +190,8 @@ class Handler:
             function = limited(function, soft_limit_ms / 1000)
         middleware = [*watchers(self.spec.policy), *self.spec.all_middleware()]
         function = surrounded(function, middleware, self._loop, self._read_ahead)
+        if self.spawn is not None and not is_batch and self.spec.all_middleware():
+            function = self._with_passed_deadlines(function)
         if self.spec.policy.catches_cancel:
             from leveret._handlers.catching import catching
 
@@ -224,6 +226,22 @@ class Handler:
                 if job is not None and (self._has_steps or job._probe.steps() is not None):  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - not for users
                     await self._finish(job, raised)
                 del raised  # its traceback would keep this frame in a circle
+
+        return call
+
+    @staticmethod
+    def _with_passed_deadlines(function: Callable[..., Any]) -> Callable[..., Any]:
+        """Return a coroutine function that notices if a passed deadline of middleware has hidden a stored step."""
+
+        async def call(*args: Any, **kwargs: Any) -> Any:
+            try:
+                return await function(*args, **kwargs)
+            except BaseException as error:
+                error.__traceback__ = error.__traceback__ and error.__traceback__.tb_next  # without this frame
+                if type(error) is TimeoutError and import_module("leveret._workflows.steps").Steps.had_no_time():
+                    with suppress(Unsupported):
+                        await current.get()._steps.finish(error)  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - not for users
+                raise
 
         return call
 

@@ -64,6 +64,7 @@ class Steps:
     """
 
     has_timed_out = staticmethod(AsyncioSupport.has_timed_out)
+    had_no_time = staticmethod(AsyncioSupport.had_no_time)
 
     def __init__(self, job: Any, full_id: str, probe: JobProbe, spec: Any) -> None:
         """Create it. Takes and raises what `Run` does."""
@@ -85,6 +86,7 @@ class Steps:
 
     async def read_ahead(self) -> None:
         """Do what `Journal.read_ahead` does, in a thread."""
+        self.loop.offer_outcomes()
         if not self.journal.is_read_ahead:
             with self.recording_outage():
                 await to_store_thread(self.journal.read_ahead)

@@ -347,7 +347,7 @@ async def directly(work, seconds):
 
 @pytest.mark.parametrize("limited", [asyncio.wait_for, in_group, on_one_line])
 @pytest.mark.parametrize("fallback", ["return", "raise", "later"])
-def test_a_paid_job_that_another_timeout_would_mislead_stops_and_is_logged_once(app, caplog, limited, fallback):
+def test_a_paid_job_that_another_timeout_would_mislead_goes_on_and_is_logged_once(app, caplog, limited, fallback):
     paid = []
 
     @app.task(name=f"{limited.__name__}.{fallback}")
@@ -359,16 +359,16 @@ def test_a_paid_job_that_another_timeout_would_mislead_stops_and_is_logged_once(
             if fallback == "raise":
                 raise
             if not (is_late := fallback == "later"):
-                return
+                return None
         await job.sleep_async("pause", 1)
         if is_late:
             await job.step_async("invoice", paid.append, "invoice")
+        return "shipped"
 
     with Engine(app) as engine:
         job = flow.send()
         engine.advance(3600)
-        with pytest.raises(leveret.JobDead, match=r"replace that timeout by job\.timeout"):
-            job.result(0)
+        assert job.result(0) == "shipped"
     assert (paid, [getattr(each, "event", "") for each in caplog.records].count("timeout_around_steps")) == (
         ["card"],
         1,

@@ -15,7 +15,7 @@ import leveret
 import pytest
 from leveret import current_job
 from leveret._handlers.coroutines import running_coroutines
-from leveret._workflows.asyncio_support import internals
+from leveret._workflows.asyncio_support import internals, passed_deadlines
 from leveret._workflows.asyncio_support.timeouts import Timeouts
 from leveret._workflows.asyncio_support.timers import timers_around
 from leveret._workflows.journal.entries import Entries
@@ -291,6 +291,7 @@ def test_a_run_whose_timeout_hides_a_kept_step_is_retried(app, limited, parts):
 @pytest.mark.parametrize("parts", ["lag pay", "quote lag pay", "pay lag"])
 @pytest.mark.parametrize("loop", LOOPS)
 def test_a_deadline_that_has_passed_leads_a_later_run_to_no_other_step(loop, limited, parts, monkeypatch):
+    monkeypatch.setattr(passed_deadlines, "_PATIENCE", 0.01)
     app, paid = app_with(loop, next(iter(FACTORIES)), monkeypatch), []
     assert (outcome(app, two_banks(only_in({2, 3}, limited, -1), paid, {2, 3}, parts)), paid) == (None, ["first"])
 
@@ -370,7 +371,7 @@ def test_a_later_run_takes_no_other_way_in_whichever_round_its_timer_fires(app, 
 
 
 @pytest.mark.parametrize("form", ["wait_for", "timeout", "child"])
-def test_a_job_whose_deadline_hides_a_kept_step_in_each_run_is_dead(any_app, form):
+def test_a_job_gets_a_kept_step_that_follows_an_await_after_its_deadline(any_app, form):
     paid = []
     child = any_app.task(name="child")(lambda: paid.append("first"))
 
@@ -392,8 +393,7 @@ def test_a_job_whose_deadline_hides_a_kept_step_in_each_run_is_dead(any_app, for
 
     with pytest.warns(RuntimeWarning, match="waits inside a timeout") if form == "child" else nullcontext():
         end = outcome(any_app, flow)
-    assert paid == ["first"]
-    assert 'cannot go on to "b": an earlier run of the job has come to "a"' in end.message
+    assert (end, paid) == (None, ["first"])
 
 
 def paying_until(limited, limits, paid, seconds, monkeypatch):

@@ -73,6 +73,7 @@ ANY_WORKFLOW = (
     workflows(ASYNC, CALLS, ("asyncio", "wait_for", "job"), FORKS)
     | workflows(ASYNC, CALLS, ("anyio", "job"), FORKS)
     | workflows(ASYNC, (*CALLS, *THREADS, "late step"), ("job",), FORKS)
+    | workflows(("async",), ("step", "start", "slow step", "slow store"), ("watchdog",), FORKS)
     | workflows(("plain",), CALLS, ("job",), ())
 )
 
@@ -89,6 +90,22 @@ def named(block, above=""):
         yield name, word
         for letter, each in zip("ab", blocks, strict=False):
             yield from named(each, name + letter)
+
+
+async def watched(work, seconds):
+    async def watch():
+        await asyncio.sleep(seconds)
+        task.cancel()
+
+    task, watchdog = asyncio.create_task(work), asyncio.create_task(watch())
+    try:
+        await task
+    except asyncio.CancelledError:
+        if asyncio.current_task().cancelling() or not watchdog.done():
+            raise
+        raise TimeoutError from None
+    finally:
+        watchdog.cancel()
 
 
 class Ledger:
@@ -220,6 +237,8 @@ class Run:
                 await self.block(block, f"{name}a")
         elif kind == "wait_for":
             await asyncio.wait_for(self.block(block, f"{name}a"), left)
+        elif kind == "watchdog":
+            await watched(self.block(block, f"{name}a"), left)
         elif kind == "anyio":
             with anyio.fail_after(left):
                 await self.block(block, f"{name}a")
@@ -276,9 +295,11 @@ def check(ledger, error):
             may_run_again = "failure" in map(words.get, inside)  # a failure is stored only by the next call
             assert may_run_again or name not in ledger.passed, f"{name} has taken both ways"
     if error:
-        assert {"asyncio", "wait_for", "anyio"} & {*words.values()}, (
+        assert {"asyncio", "wait_for", "anyio", "watchdog"} & {*words.values()}, (
             f"a job that catches its job.timeout is dead: {error}"
         )
+        is_unseen = ledger.workflow.handler == "own loop" and not isinstance(ledger.workflow.body[0], str)
+        assert is_unseen or ledger.passed != ledger.deadlines.keys(), f"a job that was in time is dead: {error}"
         assert re.search(r"(by|use) job\.timeout", error)
     else:
         assert {*effects} <= ledger.run.got, "the last run does not know of an effect"

@@ -125,7 +125,7 @@ class Divergence:
             elif is_new or (len(later) == 1 and self._outcomes.was_unfinished(self._described(scope, later))):
                 timeout = self._described(scope, later)
                 if hidden := self._outcomes.hidden_by(timeout, self._run.names | self._run.waits, is_new=is_new):
-                    raise self._failures.diverge(call, hidden)
+                    raise self._failures.pass_over(call, hidden, had_no_time=timeout.had_no_time)
                 new += [scope.site] if call.name and not scope.first and scope.site != ANY_SITE else []
             else:  # the run may still meet all steps of that call site
                 continue

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
+import weakref
 from typing import TYPE_CHECKING, Any
 
 from leveret._base.errors import Waiting
@@ -11,12 +13,13 @@ from leveret._base.step_threads import to_store_thread
 from leveret._jobs.steps_format import BEFORE_UNDO, STEP
 from leveret._workflows.asyncio_support.branches import are_others_alive, here, is_raced, left_behind
 from leveret._workflows.asyncio_support.divergence import Divergence
+from leveret._workflows.asyncio_support.passed_deadlines import PassedDeadlines
 from leveret._workflows.asyncio_support.postponing import await_cancellations, await_due_timeouts, postponing_timeouts
 from leveret._workflows.asyncio_support.replay_order import LAST, ReplayOrder
 from leveret._workflows.asyncio_support.running_steps import INTERRUPTIONS, RunningSteps
 from leveret._workflows.asyncio_support.timeout_scopes import run_scopes, scopes_around
 from leveret._workflows.asyncio_support.timeouts import Timeouts
-from leveret._workflows.asyncio_support.timers import timers_around
+from leveret._workflows.asyncio_support.timers import run_holder, timers_around
 from leveret._workflows.asyncio_support.watchdogs import Watchdogs, sleepers_beside
 from leveret._workflows.replay.calls import Call, inside_step
 from leveret._workflows.replay.deadlines import innermost
@@ -43,6 +46,8 @@ class AsyncioSupport:
         self._timeouts = Timeouts(replay)
         self._divergence = Divergence(replay, self._timeouts)
         self._watchdogs = Watchdogs(replay, self._timeouts)
+        self._passed = PassedDeadlines(replay, self._timeouts)
+        self.hold = self._passed.hold
         self.blocks = self._divergence.blocks
         self._replay, self._run, self._journal = replay, replay.run, replay.journal
         self._failures, self._catch = replay.failures, replay.catch
@@ -61,6 +66,14 @@ class AsyncioSupport:
         """Whether the handler has made an event loop, whose first timers no hook has seen."""
         return self._timeouts.unseen is not None
 
+    def offer_outcomes(self) -> None:
+        """Let the hooks hold the caller's timeouts for the stored outcomes of this run."""
+        run_holder.set(weakref.ref(self))
+
+    def turn_of(self, task: asyncio.Task[Any]) -> asyncio.Future[None] | None:
+        """Return what the caller's task waits for, if it is a watchdog that has slept for no time."""
+        return None if (rank := self._passed.turn_of(task)) is None else self.order.turn(rank)
+
     # What the decision needs. leveret._workflows.replay.decision describes it.
 
     async def at_store(self, call: Call, function: Callable[..., object], *args: Any) -> None:
@@ -70,6 +83,9 @@ class AsyncioSupport:
             function(*args)
 
     async def go_on_from_timeouts(self, call: Call) -> None:
+        entries = self._journal.loaded
+        if call.is_async and not (self._timeouts.knows_watchdogs or (entries and call.key in entries.values)):
+            await asyncio.sleep(0)
         if self._watchdogs.before(call) and (call.name or call.method == "end"):
             if call.is_async:
                 await self.order.take(0)
@@ -88,9 +104,13 @@ class AsyncioSupport:
         self._timeouts.meet(call)
 
     async def await_turn(self, call: Call) -> None:
+        if call.is_async and self._passed.has_held:
+            await self._passed.before(call, self.order)
         if call.is_async and call.earlier is None:
             if self._journal.read(call.key) is None:
                 await self._divergence.repeat(call, self.order)
+                if run_scopes.get() is not None:  # a new watchdog begins to sleep, so that the step is stored with it
+                    await asyncio.sleep(0)
                 await self._await_new(call, self.order)
                 if self._timeouts.ahead or self._replay.early_timeouts.ahead:
                     await await_cancellations()
@@ -110,6 +130,7 @@ class AsyncioSupport:
         if name in self._replay.early_timeouts.ahead or self._timeouts.ahead:
             return False
         if is_async:
+            self.offer_outcomes()
             self._timeouts.pass_by(name)
         return True
 
@@ -144,10 +165,15 @@ class AsyncioSupport:
     def watch(self) -> None:
         """Watch the caller's event loop, which the handler may have made itself. Raises Unsupported if it cannot."""
         self._timeouts.enter()
+        self.offer_outcomes()
 
     def new_call(self, method: str, name: str, *, is_async: bool) -> Call:
         """Return a call with the caller's branch and timers."""
-        call = Call(method, name, here(), timers_around() if is_async else (), is_async=is_async)
+        timers = timers_around() if is_async else []
+        if is_async and self._passed.has_held:
+            timers += [each.late_timer for each in scopes_around() if each.late_timer]
+            timers.sort(key=lambda each: -each.made)
+        call = Call(method, name, here(), timers, is_async=is_async)
         self._timeouts.record_begin(name, call.timers)
         return call
 
@@ -155,12 +181,16 @@ class AsyncioSupport:
         """Await the work of a call, and then end the timeouts that an earlier run saw end before the next call."""
         order, was_raced = self.order, is_raced(call.branch)  # nothing waits for an eager task yet
         try:
-            with recording:
+            with recording, self._timeouts.results.awaited(call, is_watched=self.has_own_loop):
                 return await self._await(call, work, order)
         finally:
             if inside_step.get() is None and (was_raced or is_raced(call.branch)):
                 self._run.mistakes.add(Mistake.raced_steps)
-            await self._timeouts.leave(call, order)
+            try:
+                if self._passed.has_held and not isinstance(sys.exception(), asyncio.CancelledError | GeneratorExit):
+                    await self._passed.after(call, order)
+            finally:
+                await self._timeouts.leave(call, order)
 
     async def _await(self, call: Call, work: Callable[[], Awaitable[Any]], order: ReplayOrder) -> Any:
         """Await the work. If it has to wait, other calls finish first, so that their steps are stored."""
@@ -208,6 +238,11 @@ class AsyncioSupport:
     def has_timed_out() -> bool:
         """Return whether a timeout has ended in the caller's job."""
         return bool((scopes := run_scopes.get()) and scopes.has_timed_out)
+
+    @staticmethod
+    def had_no_time() -> bool:
+        """Return whether such a timeout had begun after its deadline."""
+        return bool((scopes := run_scopes.get()) and scopes.had_no_time)
 
     def stop(self, waiting: Waiting) -> None:
         """Do what `Run.stop` does, and add the waits of other branches."""

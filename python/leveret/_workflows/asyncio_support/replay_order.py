@@ -98,13 +98,17 @@ class ReplayOrder:
 
     async def wait(self, rank: float = LAST) -> None:
         """Do what `take` does, outside a call."""
-        turn = self._loop.create_future()
+        await self.turn(rank)
+
+    def turn(self, rank: float) -> asyncio.Future[None]:
+        """Return the future for which `wait` waits."""
+        turn: asyncio.Future[None] = self._loop.create_future()
         heapq.heappush(self._waiting, (rank, tick(), turn))
         self._quiet = 0
         if not self.is_ordering:
             self.is_ordering = True
             self._loop.call_soon(self._poll)
-        await turn
+        return turn
 
     def _poll(self) -> None:
         if len(self._calls) > self._away or (self._waiting and self._holds(self._waiting[0][0])):

@@ -48,6 +48,12 @@ class Scope:
     """Of the event loop, that the result of its deepest step needs for that way."""
     overdue: Future[None] | None = None
     """Made when its timer is postponed, and set after that has had its turn."""
+    is_held = False
+    """Whether it waits for a replay: see leveret._workflows.asyncio_support.passed_deadlines."""
+    resume: Callable[[], object] | None = None
+    """Set if its timer was due while it was held."""
+    late_timer: Any = None
+    """While a `wait_for` is held: its timer, which the context of its older task lacks."""
 
     def __init__(self, stack: Stack, site: str = "") -> None:
         self.storing: set[object] = set()
@@ -73,12 +79,20 @@ class Scope:
         """Whether it was over, or nearly so, when it began."""
         return self.when - self.began < NO_TIME
 
+    def release(self) -> None:
+        """Hold it no longer."""
+        resume, self.resume, self.late_timer, self.is_held = self.resume, None, None, False
+        if resume is not None:
+            self.has_stored = False
+            resume()
+
     def end(self) -> None:
         """Record that it has timed out."""
         if not self.ended and (scopes := run_scopes.get()) is not None:
             self.ended = tick()
             scopes.ended.append(self)
             scopes.has_timed_out = True
+            scopes.had_no_time |= self.has_no_time
 
 
 class Alarm(NamedTuple):
@@ -97,7 +111,7 @@ class Alarm(NamedTuple):
 class Scopes:
     """Those of a handler's task, and of the tasks below it."""
 
-    has_timed_out = False
+    has_timed_out = had_no_time = False
 
     def __init__(self, task: asyncio.Task[Any] | None) -> None:
         """Begin without any. A task that the handler has made by `asyncio.Task` may not know the handler's."""

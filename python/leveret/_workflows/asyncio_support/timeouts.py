@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 from leveret._jobs.steps_format import CUT, TIMEOUT
 from leveret._workflows.asyncio_support.branches import adopt, here
 from leveret._workflows.asyncio_support.internals import check_internals, timers_of
+from leveret._workflows.asyncio_support.results import Results, older_watchdogs
 from leveret._workflows.asyncio_support.timeout_scopes import Scope, run_scopes, scopes_around
 from leveret._workflows.asyncio_support.timers import EARLY, Timer, drop_timer, observe, timer_or, timers_around, watch
 from leveret._workflows.journal.entries import lazy_property
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from leveret._workflows.journal.step_errors import StoredError
     from leveret._workflows.replay.calls import Branch
     from leveret._workflows.replay.decision import Replay
+    from leveret._workflows.replay.unseen_timers import Due
 
 __all__ = ["Timeouts"]
 
@@ -54,12 +56,16 @@ class Timeouts:
         self._catching_up, self._old_timers = replay.catching_up, replay.unseen_timers
         self._calls: list[tuple[int, Branch, str]] = []
         self._cuts: set[tuple[Timer, Branch]] = set()
+        self.results = Results()
         self._counts = Counter[str]()
         self._tasks: weakref.WeakSet[asyncio.Task[Any]] = weakref.WeakSet()
         self._unseen_timer: Timer | None = None
         """Stands for the timers that were set before their loop was watched."""
         self.unseen: Scope | None = None
         """Their scope."""
+        self._older_timers: list[Due] = []
+        self._older_watchdogs: list[Due] = []
+        self.knows_watchdogs = True
         self._owed: dict[str, tuple[StoredError, float, Branch]] = {}
         """Each with the time until which it is waited for."""
         self._met: set[str] = set()
@@ -76,9 +82,17 @@ class Timeouts:
             for task in asyncio.all_tasks():
                 self._observe(task, adopt(task))
             self.unseen = Scope((), ANY_SITE)
-            self._old_timers.begin(timers_of(loop), is_cancelling=any(t.cancelling() for t in asyncio.all_tasks()))
+            self._older_timers, self._older_watchdogs = [*timers_of(loop)], []
+            self._old_timers.begin(self._older_timers, is_cancelling=any(t.cancelling() for t in asyncio.all_tasks()))
+            self._find_watchdogs(is_complete=False)
+            loop.call_soon(partial(self._find_watchdogs, is_complete=True))  # some tasks have not begun yet
         self._observe(asyncio.current_task(), here())
         self._end_due(asyncio.current_task())
+
+    def _find_watchdogs(self, *, is_complete: bool) -> None:
+        self.knows_watchdogs = is_complete
+        self._older_watchdogs += (found := older_watchdogs())
+        self._old_timers.add(found)
 
     def record_begin(self, name: str, timers: Sequence[Timer]) -> None:
         """Record a call, and observe the tasks that lead to it."""
@@ -115,7 +129,9 @@ class Timeouts:
             return
         if is_within(cancelled, mine) and self._cut(timer, mine, timer.made):
             return
-        if cancelled != mine:  # one task guards another
+        if self._unseen_timer and self._has_older_watchdog_woken():  # it may have begun to sleep after the last call
+            self._cut(self._unseen_timer, cancelled, self._unseen_timer.made)
+        elif cancelled != mine:  # one task guards another
             self._cut(timer, cancelled, (mine[len(cancelled)] if is_within(mine, cancelled) else cancelled[-1]).made)
 
     def _cut(self, timer: Timer, branch: Branch, since: int) -> bool:
@@ -132,8 +148,22 @@ class Timeouts:
             self._counts[names[0]] += 1
             call = self._pause(f"{names[0]}{CUT}{self._counts[names[0]]}", timer)
             call.branch = branch
-            self._failures.record_cut(call, after=names[-1])
+            self._failures.record_cut(call, after=names[-1], overtaken=self._overtaken(timer, branch, names))
         return bool(names)
+
+    def _has_older_watchdog_woken(self) -> bool:
+        return not here() and any(each.when() <= time.monotonic() for each in self._older_watchdogs)
+
+    def _overtaken(self, timer: Timer, branch: Branch, names: list[str]) -> str:
+        """Return the call in a cut whose result may be lost, because the cut's timer could not wait for it."""
+        entries, now = self._journal.loaded, time.monotonic()
+        if self._has_older_watchdog_woken():
+            return names[-1] if entries and names[-1] in entries.times else self.results.on_its_way(branch, now)
+        if timer is self._unseen_timer:
+            ends = (each.when() for each in self._older_timers if not each.cancelled())
+            return self.results.on_its_way(branch, max((each for each in ends if each <= now + EARLY), default=0))
+        is_beside = timer.scope and timer.scope.overdue is None and not timer.scope.first
+        return self.results.on_its_way(branch, timer.when) if is_beside else ""
 
     def _pause(self, name: str, timer: Timer) -> Call:
         call = Call("timeout", name, here(), [timer])
@@ -232,6 +262,10 @@ class Timeouts:
         for name, entry in self.ahead.get(call.name, {}).items():
             if name not in early:
                 self._owed[name] = entry, time.monotonic() + _patience(entry), call.branch
+
+    def is_owed_after(self, call: Call) -> bool:
+        """Return whether a cut is owed because the run has come to a call."""
+        return any(name in self._owed and name in self._failures.unmet for name in self.ahead.get(call.name, ()))
 
     def _still_owed(self) -> list[tuple[StoredError, float, Branch]]:
         for name, (entry, _, _) in self._owed.copy().items():

@@ -67,7 +67,7 @@ class Watchdogs:
             return
         for alarm in self.before(call):
             if hidden := self._hidden_by(alarm):
-                raise self._failures.diverge(call, min(hidden))
+                raise self._failures.pass_over(call, min(hidden), had_no_time=alarm.had_no_time)
             if self._scopes is not None:
                 self._scopes.alarms.discard(alarm)
 
@@ -91,4 +91,5 @@ class Watchdogs:
         if inside and alarm.around:  # other tasks may run the same code, and come to their steps later
             return set()
         passed = max((times.get(name, 0) for name in met - later), default=0)
-        return {name for name in watched - met if times[name] >= passed}
+        may_have_left = inside & watched and inside <= times.keys()  # then any later step shows that it has
+        return {name for name in ({*times} if may_have_left else watched) - met if times[name] >= passed}

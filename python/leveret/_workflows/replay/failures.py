@@ -119,6 +119,8 @@ class _Cut(_Failure):
 
     raised: list[BaseException] | None = None
     """What the handler was handling at its first call after the cancellation was over."""
+    overtaken = ""
+    """The name of a call whose result it may have kept from the handler."""
 
     def is_raised_as(self, error: BaseException) -> bool:
         return isinstance(error, TimeoutError) and (self.raised is None or any(error is each for each in self.raised))
@@ -266,6 +268,9 @@ class Failures:
                     or any(each.has_ended(failure) for each in cuts)
                 ):
                     self._check_timeout(failure, then)
+            for cut in (each for each in cuts if each.overtaken and not each.stored):
+                if not any(map(cut.has_ended, found)) and self._journal.read(then.key) is None:
+                    raise self.diverge(then, cut.overtaken)
 
     def _check_timeout(self, failure: _Failure, then: Call) -> None:
         call, journal = failure.call, self._journal
@@ -284,6 +289,17 @@ class Failures:
             futures.wait(self._run.abandoned.copy())
             if self._run.client.read_entries(self._run.gate, [call.key])[0]:
                 raise self.diverge(then, call.name)
+
+    def pass_over(self, call: Call, stored: str, *, had_no_time: bool) -> Exception:
+        """Do what `diverge` does. But it costs no attempt if a run that reads ahead could hold the timeout."""
+        error, run, journal = self.diverge(call, stored), self._run, self._journal
+        if had_no_time and not journal.is_read_ahead:
+            journal.was_read_late = True
+            if inspect.iscoroutinefunction(run.spec.function) and not run.never_twice:
+                late = BrokerUnavailable(f'cannot read what is kept of "{stored}": a timeout of the handler came first')
+                self._outage = AFTER_TIMEOUTS, late
+                return late
+        return error
 
     def diverge(self, call: Call, stored: str) -> RuntimeError:
         """Return the error that this call and all later ones raise. A retry may be faster."""
@@ -349,10 +365,10 @@ class Failures:
             failure.facts = msgspec.structs.replace(failure.facts, **around)
         self._add(failure)
 
-    def record_cut(self, call: Call, *, after: str) -> None:
+    def record_cut(self, call: Call, *, after: str, overtaken: str) -> None:
         """Record a cut, with the name of the last call before it."""
         cut = _Cut(call, asyncio.CancelledError(), time.monotonic() - self._began, was_last=False)
-        cut.timer, cut.facts.after = call.timers[0], after
+        cut.timer, cut.facts.after, cut.overtaken = call.timers[0], after, overtaken
         self._add(cut)
 
     def _add(self, failure: _Failure) -> None:

@@ -7,7 +7,7 @@ journal. A run may leave one out only if it has seen that timer, with time left.
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from leveret._jobs.steps_format import STEP, UNSEEN_TIMER
 from leveret._workflows.journal.entries import lazy_property
@@ -15,14 +15,19 @@ from leveret._workflows.journal.step_errors import StoredError
 from leveret._workflows.replay.deadlines import innermost
 
 if TYPE_CHECKING:
-    import asyncio
-
     from leveret._workflows.journal.journal import Journal
     from leveret._workflows.replay.calls import Call
     from leveret._workflows.replay.failures import Failures
     from leveret._workflows.run import Run
 
-__all__ = ["UnseenTimers"]
+__all__ = ["Due", "UnseenTimers"]
+
+
+class Due(Protocol):
+    """An `asyncio.TimerHandle`, or what stands for one."""
+
+    def when(self) -> float: ...
+    def cancelled(self) -> bool: ...
 
 
 class UnseenTimers:
@@ -30,7 +35,7 @@ class UnseenTimers:
 
     def __init__(self, run: Run, journal: Journal, failures: Failures) -> None:
         self._run, self._journal, self._failures = run, journal, failures
-        self._timers: list[asyncio.TimerHandle] = []
+        self._timers: list[Due] = []
         self._is_cancelling = False
         self._first = ""
         """Like the two above, of the newest loop."""
@@ -39,9 +44,13 @@ class UnseenTimers:
         self._lost: set[str] = set()
         """The loops whose first call has found a task being cancelled, which may not get its outcome."""
 
-    def begin(self, timers: list[asyncio.TimerHandle], *, is_cancelling: bool) -> None:
+    def begin(self, timers: list[Due], *, is_cancelling: bool) -> None:
         """Record what a loop has at its first call."""
         self._timers, self._is_cancelling, self._first = timers, is_cancelling, ""
+
+    def add(self, timers: list[Due]) -> None:
+        """Record further timers of the newest loop."""
+        self._timers = self._timers + timers
 
     @lazy_property
     def _marked(self) -> dict[str, str]:
