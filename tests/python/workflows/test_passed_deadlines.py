@@ -215,13 +215,13 @@ def test_code_that_asks_anyio_whether_its_deadline_has_passed_is_stopped():
 
 @pytest.mark.parametrize("limited", WATCHDOGS)
 @pytest.mark.parametrize("handler", ["async", "own loop", "own loop first"])
-@pytest.mark.parametrize("later", [-1, 600])
+@pytest.mark.parametrize("later", [-1, 0.2])
 def test_a_watchdog_that_wakes_as_the_last_step_returns_brings_no_invoice(limited, handler, later, clock, monkeypatch):
     def pass_deadline(rounds):
         if rounds:
             asyncio.get_running_loop().call_soon(pass_deadline, rounds - 1)
         else:
-            clock.seconds += 600
+            clock.seconds += 0.2
 
     async def store(function, *_args, **_kwargs):  # in a known number of rounds
         if order.done == ["card"]:
@@ -234,7 +234,7 @@ def test_a_watchdog_that_wakes_as_the_last_step_returns_brings_no_invoice(limite
     monkeypatch.setattr("leveret._workflows.step_functions.store_outcome", store)
     ends = []
     for _ in range(6):
-        order = Order(limited, "group group card", later=later)
+        order = Order(limited, "group group card", first=0.2, later=later)
         ends.append(order.live(handler))
     assert {*ends} <= ({"card ship", "card remedy"} if "first" in handler and later < 0 else {"card ship"})
 

@@ -268,9 +268,17 @@ class Failures:
                     or any(each.has_ended(failure) for each in cuts)
                 ):
                     self._check_timeout(failure, then)
-            for cut in (each for each in cuts if each.overtaken and not each.stored):
-                if not any(map(cut.has_ended, found)) and self._journal.read(then.key) is None:
-                    raise self.diverge(then, cut.overtaken)
+            for cut in cuts:
+                self._check_cut(cut, then)
+
+    def _check_cut(self, cut: _Cut, then: Call) -> None:
+        """Raise if a new cut has cancelled no call, and only kept a result from the handler."""
+        if not cut.overtaken or cut.overtaken not in self._run.names or self.earlier(cut.call.name):
+            return
+        failures = self._by_name.copy()
+        has_failed = cut.overtaken in failures or any(map(cut.has_ended, failures.values()))
+        if not has_failed and self._journal.read(then.key) is None:
+            raise self.diverge(then, cut.overtaken)
 
     def _check_timeout(self, failure: _Failure, then: Call) -> None:
         call, journal = failure.call, self._journal
