@@ -31,7 +31,7 @@ from leveret._base.worker_failures import is_worker_failure, returning
 from leveret._base.worker_loops import worker_loops
 from leveret._handlers.batches import checking, described_batch, for_call, parameters_of_call
 from leveret._handlers.coroutines import Coroutines
-from leveret._handlers.middleware_chain import surrounded
+from leveret._handlers.middleware_chain import StepHooks, surrounded
 from leveret._handlers.observers import native_watchers, watchers
 from leveret._handlers.tracebacks import LONGEST_MESSAGE, LONGEST_TEXT, because, cut, headline, text_of
 from leveret._options.limits import described_limits
@@ -189,9 +189,7 @@ class Handler:
 
             function = limited(function, soft_limit_ms / 1000)
         middleware = [*watchers(self.spec.policy), *self.spec.all_middleware()]
-        function = surrounded(function, middleware, self._loop, self._read_ahead)
-        if self.spawn is not None and not is_batch and self.spec.all_middleware():
-            function = self._with_passed_deadlines(function)
+        function = surrounded(function, middleware, self._loop, StepHooks(self._read_ahead, self._check_timeout))
         if self.spec.policy.catches_cancel:
             from leveret._handlers.catching import catching
 
@@ -229,22 +227,6 @@ class Handler:
 
         return call
 
-    @staticmethod
-    def _with_passed_deadlines(function: Callable[..., Any]) -> Callable[..., Any]:
-        """Return a coroutine function that notices if a passed deadline of middleware has hidden a stored step."""
-
-        async def call(*args: Any, **kwargs: Any) -> Any:
-            try:
-                return await function(*args, **kwargs)
-            except BaseException as error:
-                error.__traceback__ = error.__traceback__ and error.__traceback__.tb_next  # without this frame
-                if type(error) is TimeoutError and import_module("leveret._workflows.steps").Steps.had_no_time():
-                    with suppress(Unsupported):
-                        await current.get()._steps.finish(error)  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - not for users
-                raise
-
-        return call
-
     async def _finish(self, job: Any, raised: BaseException | None) -> None:
         self._has_steps = True
         # A timeout may have kept the handler from all its calls.
@@ -252,6 +234,15 @@ class Handler:
             with suppress(Unsupported):
                 await (steps := job._steps).finish(raised)  # noqa: SLF001 - as above
                 self._warn_of_mistakes(steps)
+
+    async def _check_timeout(self, error: TimeoutError) -> None:
+        """Raise if a passed deadline of middleware has hidden a stored step."""
+        may_have_steps = self.spec.all_middleware() and batching_of(self.spec.function) is None
+        if may_have_steps and import_module("leveret._workflows.steps").Steps.had_no_time():
+            with suppress(Unsupported):
+                steps = current.get()._steps  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - not for users
+                steps.journal.can_read_ahead = True
+                await steps.finish(error)
 
     async def _read_ahead(self) -> None:
         if self._reads_ahead:

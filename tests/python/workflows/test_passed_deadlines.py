@@ -250,10 +250,10 @@ def test_a_watchdog_with_time_leads_each_run_the_same_way(limited, handler, part
     assert Order(limited, parts, first=0.2, later=0.2).live(handler) == effects
 
 
-@pytest.mark.usefixtures("clock")
+@pytest.mark.parametrize("handler", ["async", "own loop"])
 @pytest.mark.parametrize("limited", TIMEOUTS)
 @pytest.mark.parametrize("later", [-1, 600])
-def test_middleware_may_sleep_in_a_timeout(limited, later):
+def test_middleware_may_sleep_in_a_timeout(handler, limited, later):
     limits = [600]
 
     @asynccontextmanager
@@ -261,7 +261,7 @@ def test_middleware_may_sleep_in_a_timeout(limited, later):
         await limited(partial(job.sleep_async, "pause", 1), limits.pop() if limits else later)
         yield
 
-    assert Order(timeout, "card", later=600).live(middleware=[pausing]) == "card ship"
+    assert Order(timeout, "card", later=600).live(handler, middleware=[pausing]) == "card ship"
 
 
 @pytest.mark.usefixtures("clock")

@@ -5,6 +5,7 @@ The first value that is stored under a key stays, so two runs of a job at the sa
 
 from __future__ import annotations
 
+import inspect
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -42,6 +43,8 @@ class Journal:
         """`entries`, if they have been read."""
         self.copies: dict[str, bytes] = {}
         """The newest `result` entry, until it is stored."""
+        self.can_read_ahead = inspect.iscoroutinefunction(run.spec.function)
+        """Whether a later run would. For a plain handler, only async middleware does."""
         self.is_read_ahead = False
         self.was_read_late = False
         """Whether a timeout of the handler has ended a call before that had its entry."""

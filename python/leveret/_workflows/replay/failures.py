@@ -9,7 +9,6 @@ so the next run tries again.
 from __future__ import annotations
 
 import asyncio
-import inspect
 import time
 from collections import Counter
 from concurrent import futures
@@ -289,7 +288,7 @@ class Failures:
             self._meet(call)
         elif earlier is not None or journal.read(call.key) is not None:
             journal.was_read_late = True
-            may_read_ahead = inspect.iscoroutinefunction(self._run.spec.function) and not journal.is_read_ahead
+            may_read_ahead = journal.can_read_ahead and not journal.is_read_ahead
             if failure.had_no_time and not may_read_ahead:  # as an outage, it would be retried forever
                 raise self.diverge(then, call.name)
             raise BrokerUnavailable(f'cannot read what is kept of "{call.name}": a timeout of the handler came first')
@@ -303,7 +302,7 @@ class Failures:
         error, run, journal = self.diverge(call, stored), self._run, self._journal
         if had_no_time and not journal.is_read_ahead:
             journal.was_read_late = True
-            if inspect.iscoroutinefunction(run.spec.function) and not run.never_twice:
+            if journal.can_read_ahead and not run.never_twice:
                 late = BrokerUnavailable(f'cannot read what is kept of "{stored}": a timeout of the handler came first')
                 self._outage = AFTER_TIMEOUTS, late
                 return late
