@@ -119,6 +119,17 @@ class Site:
         return json.loads(file.read_text())
 
 
+def with_quorum_queue(site, arguments):
+    queue = f"kombu.Queue('celery', queue_arguments={arguments | {'x-queue-type': 'quorum'}})"
+    site.add("old", f"import kombu; app.conf.update(task_queues=[{queue}], accept_content=['json', 'pickle'])")
+    site.add("old", "app.conf.broker_transport_options = {'confirm_publish': True}")
+    return site
+
+
+def ran(site):
+    return sorted(job for job, _, _ in site.runs())
+
+
 def counts(report):
     return report["moved"], report["revoked"], report["stayed"]
 

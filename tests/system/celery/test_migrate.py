@@ -6,8 +6,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
-import time
 from collections import Counter
 from contextlib import ExitStack
 
@@ -394,21 +392,26 @@ app.conf.task_annotations = {"shop.add": {"leveret": {"middleware": [Stop()]}}}
     assert counts(site.back()) == (2000, 0, 0)
 
 
+COUNT_CALLS = """
+import atexit, itertools, pathlib, sys
+calls = itertools.count(1)
+sys.settrace(lambda *_: next(calls) and None)
+atexit.register(lambda: pathlib.Path("../calls").write_text(str(next(calls))))
+"""
+
+
 @pytest.mark.nightly("moves 100,000 jobs")
 @pytest.mark.parametrize("old", ["redis", "rabbitmq"])
-def test_many_jobs_move_in_two_minutes_and_in_level_memory(site_on, old):
+def test_many_jobs_move_with_level_work_for_each_and_in_level_memory(site_on, old):
     site = site_on(old, "sqlite")
-    peaks = []
+    site.add("new", COUNT_CALLS)
+    peaks, calls = [], []
     for count in (10_000, 100_000):
         site.python("old", FILL.replace("COUNT", str(count)))
-        began = time.monotonic()
         words = [LEVERET, "celery", "-A", "shop", "migrate", site.old, site.new, "--json"]
         with subprocess.Popen(words, cwd=site.folder / "new", stdout=subprocess.PIPE) as process:
             assert json.loads(process.stdout.read())["moved"] == count
-            used = os.wait4(process.pid, 0)[2]
-        seconds = used.ru_utime + used.ru_stime
-        wall = time.monotonic() - began
-        sys.stderr.write(f"{count} jobs: {seconds:.1f} s of processor, {wall:.1f} s, {used.ru_maxrss >> 10} MiB\n")
-        peaks.append(used.ru_maxrss)
-    assert seconds < 120
+            peaks.append(os.wait4(process.pid, 0)[2].ru_maxrss)
+        calls.append(int((site.folder / "calls").read_text()) / count)
+    assert 0 < calls[1] < min(1.1 * calls[0], 1000), calls
     assert peaks[1] < 1.25 * peaks[0]

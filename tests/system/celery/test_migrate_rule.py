@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 import trustme
-from support.celery_releases import EXITED, Site, counts, reasons
+from support.celery_releases import EXITED, Site, counts, ran, reasons, with_quorum_queue
 from support.ports import free_port
 from support.processes import PATIENCE, until
 from support.rabbitmq_node import RabbitNode
@@ -18,10 +18,6 @@ BOTH = '"$OLD" "$NEW"'
 
 def options(**given):
     return f"--transport-options '{json.dumps(given)}'"
-
-
-def ran(site):
-    return sorted(job for job, _, _ in site.runs())
 
 
 @pytest.mark.parametrize("old", ["redis", pytest.param("rabbitmq", marks=NIGHT)])
@@ -380,16 +376,9 @@ def test_a_worker_shows_whether_it_reads_the_plain_list(site_on, steps, stayed):
         until(lambda: ran(site) == ["job"], "the job")
 
 
-def with_quorum_queue(site, arguments):
-    queue = f"kombu.Queue('celery', queue_arguments={arguments | {'x-queue-type': 'quorum'}})"
-    site.add("old", f"import kombu; app.conf.update(task_queues=[{queue}], accept_content=['json', 'pickle'])")
-    site.add("old", "app.conf.broker_transport_options = {'confirm_publish': True}")
-    return site
-
-
 @pytest.mark.parametrize("run", ["usual", *(pytest.param(each, marks=NIGHT) for each in ("dry", "failing"))])
 def test_jobs_that_stay_outlast_the_delivery_limit_of_a_full_quorum_queue(site_on, run):
-    limits = {"x-delivery-limit": 0, "x-max-length": 299, "x-overflow": "reject-publish"}  # it takes one more
+    limits = {"x-delivery-limit": 1, "x-max-length": 299, "x-overflow": "reject-publish"}  # it takes one more
     site = with_quorum_queue(site_on("rabbitmq", "sqlite"), limits)
     if run == "failing":
         site.add("new", WHILE_MOVING.replace("ACTION", "raise leveret.BrokerUnavailable('it is down')"))

@@ -11,15 +11,17 @@ import msgspec
 
 from leveret import _core
 from leveret._admin.jobs.stored import messages
-from leveret._admin.queues.listing import known_queues
+from leveret._admin.queues.listing import known_queues, maybe
+from leveret._admin.queues.notes import notes_of
 from leveret._admin.queues.workers import workers
 from leveret._base.job_ids import made_at, shown_id
-from leveret._base.queue_names import is_suspects, main_queue
+from leveret._base.queue_names import is_ordered, is_suspects, main_queue, suspects_queue
 from leveret._jobs.states import FINISHED
 from leveret._tasks.publishing import connection_of
 from leveret._types.arguments import JobLine, arguments, parameters_of
 from leveret.celery import _flows
 from leveret.celery._migrate.brokers import BATCH, Waiting
+from leveret.celery._migrate.origins import other_origin
 from leveret.celery._migrate.publisher import Publisher, Returning
 from leveret.celery._migrate.rabbitmq import Rabbit
 from leveret.celery._packing import unpacked
@@ -36,6 +38,7 @@ if TYPE_CHECKING:
 _NOT_SINGLE = (
     "it is in a chain or chord, has a callback, is retried in another queue, or is not a task of -A; let Leveret run it"
 )
+_REFUSED = "Celery's queue has refused it; run the command again when the queue is below its max-length"
 _ANY = parameters_of(lambda *_args, **_kwargs: None, "")
 
 
@@ -94,7 +97,9 @@ class Back:
         self._app, self._report, self._likely, self._only = app, report, likely, only
         self._client = client = connection_of(app.leveret).client()
         report.check_stopped([each.name for each in workers(client) if any(map(self._is_wanted, each.queues))])
-        self._publisher = Publisher(app.conf, report, celery, needs_reader=not only)
+        self._publisher = Publisher(app.conf, report, celery, other_origin(client, celery), needs_reader=not only)
+        self._added: list[tuple[_Stored, str, Returning]] = []
+        """The jobs in the publisher's batch."""
         self._cancelled: dict[str, int] = {}
         """When jobs in RabbitMQ were cancelled, by their ids."""
         self._counted: set[tuple[str, int]] = set()
@@ -106,7 +111,13 @@ class Back:
         return not self._only or main_queue(queue) in self._likely
 
     def _parts(self) -> list[Any]:
-        return [each for each in known_queues(self._client, likely=self._likely) if self._is_wanted(each.name)]
+        client = self._client
+        parts = {each.name: each for each in known_queues(client, likely=self._likely)}
+        if not client.abilities().lists_queues:  # a sender of ordered jobs creates no main queue
+            others = {*filter(is_ordered, notes_of(client).existing()), *map(suspects_queue, map(main_queue, parts))}
+            for name in sorted(others - parts.keys()):
+                parts |= {each.name: each for each in maybe(client, name, is_read=True)}
+        return [each for each in parts.values() if self._is_wanted(each.name)]
 
     def queues(self) -> set[str]:
         """Return the wanted queues that Leveret's broker has."""
@@ -177,17 +188,33 @@ class Back:
                 if can.keeps_results and not can.shows_waiting_jobs:  # RabbitMQ or its store may have a copy
                     self._cancelled[job] = _core.wall_clock()
             except (TypeError, ValueError) as error:
-                if each.waiting:
-                    each.waiting.is_done = False
-                self._report.stays(main_queue(each.queue), shown_id(job), line.task or None, error)
+                self._stays(each, job, line.task, error)
             if not each.waiting:
                 self._counted.add((job, line.id_since))
+        refused = self._publish()
         if not self._report.dry_run:
-            self._publisher.commit()
-            self._client.cancel(ended, messages=[each.id for each in batch])
+            self._client.cancel([job for job in ended if job not in refused], messages=[each.id for each in batch])
+
+    def _publish(self) -> set[str]:
+        """Publish and count the jobs that were handed over. Return those that Celery's broker has refused."""
+        places, refused = self._publisher.publish(), set[str]()
+        for place, (each, job, found) in enumerate(self._added):
+            if place not in places:
+                self._report.count(found.queue, "moved")
+                continue
+            refused.add(job)
+            self._cancelled.pop(job, None)
+            self._stays(each, job, found.headers["task"], _REFUSED)
+        self._added.clear()
+        return refused
+
+    def _stays(self, stored: _Stored, job: str, task: str, why: object) -> None:
+        if stored.waiting:
+            stored.waiting.is_done = False
+        self._report.stays(main_queue(stored.queue), shown_id(job), task or None, why)
 
     def _hand_over(self, stored: _Stored, job: str, line: _Line) -> bool:
-        """Publish a job, and tell whether to cancel it now. Raises TypeError or ValueError if it must stay."""
+        """Add a job to the batch, and tell whether to cancel it now. Raises TypeError or ValueError if it must stay."""
         if stored.is_running or is_suspects(stored.queue):
             raise ValueError("it may have begun in a worker that was killed; let a Leveret worker finish it")
         only, is_started = _only_job(stored, line)
@@ -201,8 +228,8 @@ class Back:
         if (only or shown_id(job) in self._alone) and self._app.broker.cancelled([found.headers["id"]]):
             self._report.count(found.queue, "revoked")
         else:
-            self._publisher.publish(found)
-            self._report.count(found.queue, "moved")
+            self._publisher.add(found)
+            self._added.append((stored, job, found))
         return True
 
     def _of_line(self, stored: _Stored, job: str, line: _Line) -> Returning:

@@ -73,7 +73,7 @@ def connected(url: str, options: dict[str, Any], **more: Any) -> Generator[Any]:
             raise Unsupported(f"cannot migrate without the package {package}: install it with pip")
     kombu = import_module("kombu")
     options = {"socket_timeout": PATIENCE, "read_timeout": PATIENCE, "write_timeout": PATIENCE, **options}
-    options["confirm_publish"] = False  # RabbitMQ refuses it in a transaction
+    options["confirm_publish"] = False  # it would wait for each message
     more.setdefault("ssl", url.startswith(("rediss:", "amqps:")))
     try:
         connection = kombu.Connection(url, transport_options=options, connect_timeout=PATIENCE, **more)

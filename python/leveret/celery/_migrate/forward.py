@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 import select
 import time
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import NAMESPACE_OID, uuid5
 
 from leveret import _core
+from leveret._base.job_ids import split_id
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
 from leveret.celery import _flows
@@ -35,6 +37,8 @@ _NOT_OF_APP = re.compile(
 )
 """The headers of Celery, of RabbitMQ and of this command."""
 _UUID = re.compile(r"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}")
+_MOVED_FROM = "moved_from"
+"""The field of a job's header with the fingerprint of its message."""
 _EXPIRED = {"countdown": 1, "expires": 0}
 """The options of a job that ends as REVOKED without running. The delay outlasts the shortest expiry."""
 _IN_CHORD = "it is part of a chord that has begun, which only Celery can finish; let a Celery worker run it"
@@ -70,6 +74,25 @@ def _decoded(message: Any) -> tuple[dict[str, Any], Any, Any, dict[str, Any]]:
             "if it is a job, install the packages for its format and compression, and register its types in the app"
         )
         raise ValueError(f"its body cannot be read ({type(error).__name__}); {remedy}") from None
+
+
+def _fingerprint(message: Any) -> str:
+    """Return what tells a message from a retry or another send with its id. On Redis, each has a random tag."""
+    marks = [message.properties.get(name) for name in ("delivery_tag", "reply_to")]
+    marks += [message.headers.get(name) for name in ("task", "retries", "eta", "origin")]
+    return hashlib.sha256(repr((marks, message.body)).encode()).hexdigest()[:16]
+
+
+def _may_have_been_read(message: Any) -> bool:
+    return "delivery_tag" in message.properties or bool(message.delivery_info.get("redelivered"))
+
+
+def _ids(batch: list[Waiting]) -> dict[int, str]:
+    found: dict[int, str] = {}
+    for place, each in enumerate(batch):
+        with suppress(ValueError):
+            found[place] = _decoded(each.message)[0]["id"]
+    return found
 
 
 def _has_passed(moment: Any) -> bool:
@@ -158,6 +181,7 @@ class Forward:
         own = job["options"]["headers"][HEADER]
         own |= {name: str(fields[name]) for name in ("eta", "expires") if fields.get(name)}
         own |= {"id": job_id} if stored_id(job_id) != job_id else {}
+        own[_MOVED_FROM] = _fingerprint(each.message)
         if is_alone := not any(map(following.get, ("callbacks", "errbacks", "chain"))):
             call: Any = call_of(app, job)
             sender = call.sender
@@ -193,24 +217,38 @@ class Forward:
         job = headers.get("id") or getattr(each.message, "properties", {}).get("correlation_id")
         self._report.stays(each.queue, job and str(job), str(headers.get("task") or "") or None, why)
 
-    def _add_revoked(self, batch: list[Waiting]) -> None:
+    def _add_revoked(self, ids: dict[int, str]) -> None:
         """Learn which jobs the new release has revoked while they were still in Celery's broker."""
-        ids: dict[str, str] = {}
-        for each in batch if self._client.abilities().keeps_gates else ():
-            with suppress(ValueError):
-                job = _decoded(each.message)[0]["id"]
-                ids[stored_id(job)] = job
-        self._revoked |= {ids[stored] for stored in self._app.broker.cancelled([*ids])}
+        given = {stored_id(job): job for job in ids.values() if self._client.abilities().keeps_gates}
+        self._revoked |= {given[stored] for stored in self._app.broker.cancelled([*given])}
+
+    def _moved_before(self, batch: list[Waiting], ids: dict[int, str]) -> set[int]:
+        """Return the places of the messages that a killed run has stored. A finished job no longer holds its id."""
+        stored = {place: stored_id(job) for place, job in ids.items() if _may_have_been_read(batch[place].message)}
+        if not (stored and self._client.abilities().keeps_results):
+            return set()
+        states = self._client.job_states(["{}/{}".format(*split_id(job)) for job in stored.values()])
+        return {
+            place
+            for (place, job), state in zip(stored.items(), states, strict=True)
+            if state not in {"unknown", "cancelled"}  # one that has gone back is cancelled
+            and (info := self._app.leveret.find_job(job))
+            and info.headers.get(HEADER, {}).get(_MOVED_FROM) == _fingerprint(batch[place].message)
+        }
 
     def move(self, batch: list[Waiting]) -> None:
         """Store the jobs of messages, and mark those as done. Raises if the broker fails."""
-        self._add_revoked(batch)
+        self._add_revoked(ids := _ids(batch))
+        moved = self._moved_before(batch, ids)
         sent: dict[int, _Job] = {}
         for place, each in enumerate(batch):
             try:
                 job = self._job(each)
                 if self._report.dry_run:
                     job.send.line()
+                    self._count(each, job)
+                elif place in moved:
+                    each.is_done = True
                     self._count(each, job)
                 else:
                     self._client.send_soon(*job.send, self._answers, place)

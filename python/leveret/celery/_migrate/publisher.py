@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+from functools import cache, partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from leveret import _core
 from leveret.celery._migrate.brokers import is_rabbitmq
-from leveret.celery._migrate.celery_workers import running_workers
+from leveret.celery._migrate.celery_workers import has_had_workers, running_workers
+from leveret.celery._migrate.confirms import Confirms
 from leveret.celery._migrate.formats import FORMATS, accepted, body_in
-from leveret.celery._migrate.rabbitmq import state_of
+from leveret.celery._migrate.queue_facts import state_of
 from leveret.celery._migrate.redis_lists import Redis
 
 if TYPE_CHECKING:
@@ -36,8 +39,12 @@ class Returning(NamedTuple):
 class Publisher:
     """Celery's side of the way back."""
 
-    def __init__(self, conf: Any, report: Report, celery: Any, *, needs_reader: bool) -> None:
-        """With `needs_reader`, a job stays if workers run and none reads its queue. Raises ValueError."""
+    def __init__(self, conf: Any, report: Report, celery: Any, origin: str | None, *, needs_reader: bool) -> None:
+        """With `needs_reader`, a job stays if Celery's workers do not read its queue. Raises ValueError.
+
+        `origin` is the virtual host or database from which the site has moved, if that is not this one.
+        """
+        self._origin = origin
         self._conf, self._report, self._celery, self._needs_reader = conf, report, celery, needs_reader
         self._channel = celery.channel()
         self._producer = import_module("kombu").Producer(self._channel)
@@ -46,9 +53,11 @@ class Publisher:
         self._has_priorities = redis is None or self._knows_lists(redis.keys)
         self._doubts_plain_list = redis is not None and not self._has_priorities and not redis.reads_plain_lists()
         self._is_unused = redis is not None and not redis.keys.used_prefixes
-        if self._is_amqp:
-            self._channel.tx_select()  # one wait for a batch, where kombu would confirm each message
-        elif not self._has_priorities:
+        self._has_had_workers = self._is_amqp and has_had_workers(celery, conf)
+        self._state = cache(partial(state_of, celery))
+        self._confirms = Confirms(self._channel) if self._is_amqp else None
+        self._batch: list[dict[str, Any]] = []
+        if not self._has_priorities:
             self._channel.priority_steps = [0]
         # A worker of a quorum queue that holds jobs with an ETA takes no others.
         self._delays_natively = self._is_amqp and state_of(celery, _FIRST_DELAY) is not None
@@ -73,10 +82,21 @@ class Publisher:
             )
         return bool(steps) and knows_sep
 
-    def _check_place(self) -> None:
-        """Raise ValueError unless Redis itself shows that a later worker will find the jobs."""
+    def _check_place(self, queue: str) -> None:
+        """Raise ValueError if something shows that a later worker may not find the jobs."""
         if self._is_unused:
             raise ValueError("Celery has never used this Redis database; check its URL, or start a Celery worker")
+        if self._origin is not None:
+            place = "virtual host" if self._is_amqp else "Redis database"
+            raise ValueError(
+                f'the site has moved from the {place} "{self._origin}", not from this one; check its URL, or start a '
+                "Celery worker"
+            )
+        if self._has_had_workers and self._needs_reader and not self._state(queue):
+            raise ValueError(
+                "Celery's workers have never read its queue in this virtual host; check its URL, start a worker, or "
+                "name the queue with -Q"
+            )
         if self._doubts_plain_list:
             raise ValueError(
                 f"nothing shows that Celery reads the plain list of its queue; start a Celery worker, or {_GIVE_STEPS}"
@@ -96,7 +116,7 @@ class Publisher:
                 + ("" if self._is_amqp else f"; if its priority_steps lack 0, {_GIVE_STEPS}")
             )
         if not self._workers:
-            self._check_place()
+            self._check_place(queue)
         if self._workers and not readers and self._needs_reader:
             raise ValueError("no Celery worker reads its queue; start one, or name the queue with -Q")
         asked = readers or self._workers
@@ -107,8 +127,8 @@ class Publisher:
             self._report.note(f"no Celery worker answers; the jobs are in {found[0]}, by the app's accept_content")
         return found[0]
 
-    def publish(self, job: Returning) -> None:
-        """Publish a job, except in a dry run. Raises TypeError or ValueError if it must stay."""
+    def add(self, job: Returning) -> None:
+        """Add a job to the batch, except in a dry run. Raises TypeError or ValueError if it must stay."""
         about = body_in(self._format(job.queue, job.headers["task"]), job.args, job.kwargs)
         if job.priority and not self._has_priorities:
             self._report.note(
@@ -124,17 +144,20 @@ class Publisher:
             about["exchange"] = _FIRST_DELAY
             key = import_module("kombu.transport.native_delayed_delivery").calculate_routing_key(delay, key)
         about |= {"priority": job.priority, "headers": job.headers, "correlation_id": job.headers["id"]}
-        self._producer.publish(routing_key=key, delivery_mode=2, **about)
+        self._batch.append(about | {"routing_key": key})
 
-    def commit(self) -> None:
-        """Wait until the broker has stored all that was published."""
-        if self._is_amqp:
-            self._channel.tx_commit()
+    def publish(self) -> set[int]:
+        """Wait until the broker has stored the batch. Return the places of the jobs that it has refused."""
+        batch, self._batch = self._batch, []
+        with self._confirms.together(len(batch)) if self._confirms else nullcontext(list[bool]()) as stored:
+            for about in batch:
+                self._producer.publish(delivery_mode=2, **about)
+        return {place for place, is_stored in enumerate(stored) if not is_stored}
 
     def _declare(self, name: str) -> None:
         """Create a queue as the app's Celery workers would. One that exists stays as it is, whatever its type."""
         conf, kombu = self._conf, import_module("kombu")
-        if not state_of(self._celery, name):
+        if not self._state(name):
             self._report.note(f"Celery had no queue {name} there, so it was created; if it should exist, check the URL")
             kind = {"x-queue-type": "quorum"} if conf.get("task_default_queue_type") == "quorum" else {}
             given = next((each for each in conf.task_queues or () if getattr(each, "name", "") == name), None)

@@ -10,8 +10,9 @@ from itertools import count, takewhile
 from typing import TYPE_CHECKING, Any
 
 from leveret._admin.wording import counted
-from leveret._base.queue_names import is_ordered
+from leveret._base.queue_names import is_ordered, is_suspects
 from leveret.celery._migrate.brokers import BATCH, PATIENCE, Waiting, in_one_of
+from leveret.celery._migrate.queue_facts import arguments_of, counts_deliveries, state_of
 from leveret.celery._migrate.renewal import Renewal
 
 if TYPE_CHECKING:
@@ -23,24 +24,6 @@ _DELAY = re.compile(r"^([01]\.){28,29}")
 """The start of a delayed message's routing key. Celery has 28 levels of delays, and Leveret 29."""
 
 
-def state_of(connection: Any, queue: str) -> Any:
-    """Return the counts of a queue of RabbitMQ. If it is missing, return None: that resets the default channel."""
-    with suppress(import_module("amqp").NotFound):
-        return connection.default_channel.queue_declare(queue, passive=True)
-    return None
-
-
-def _counts_deliveries(connection: Any, queue: str) -> bool:
-    """Tell whether a queue may be a quorum queue. RabbitMQ names the type when it refuses an argument for streams."""
-    with connection.channel() as channel:
-        channel.basic_qos(0, 1, a_global=False)
-        try:
-            channel.basic_consume(queue, arguments={"x-stream-offset": "next"})
-        except import_module("amqp").PreconditionFailed as error:
-            return not str(error).endswith("rabbit_classic_queue")
-    return True
-
-
 def _lock(connection: Any) -> None:
     """Keep other runs out until the connection closes: none would see the messages that another one holds."""
     try:
@@ -50,7 +33,7 @@ def _lock(connection: Any) -> None:
 
 
 class Rabbit:
-    """Queues of RabbitMQ. Messages that stay are held until the end, so each is seen once."""
+    """Queues of RabbitMQ. The caller sees each message once: one that stays is held, or replaced by a marked copy."""
 
     def __init__(
         self, connection: Any, report: Report, queues: list[str], bound: Callable[[str], set[str]], *, is_celerys: bool
@@ -58,13 +41,15 @@ class Rabbit:
         """`bound` gives a routing key's queues. Raises ValueError if another run reads this virtual host."""
         _lock(connection)
         levels = "celery_delayed_" if is_celerys else "leveret.delay.32ms.v2."
-        self._report, self._renewal = report, Renewal(connection, is_celerys=is_celerys)
-        self._counts_deliveries = cache(partial(_counts_deliveries, connection))
+        self._report, self._is_celerys = report, is_celerys
+        self._counts_deliveries = cache(partial(counts_deliveries, connection))
+        self._arguments = cache(partial(arguments_of, connection))
         self._open: tuple[str, list[Any]] | None = None
         """The queue and the messages of the batch that the caller has."""
         self._bound = cache(bound)
         self._connection = connection
         self._channel = connection.channel()
+        self._renewal = Renewal(connection, self._channel, is_celerys=is_celerys)
         self._state = partial(state_of, connection)
         self._levels = [*takewhile(self._state, (f"{levels}{level}" for level in count()))]
         self.queues = [*filter(self._state, queues)]
@@ -86,11 +71,11 @@ class Rabbit:
         """Yield the messages that wait now. The order is the one in which delayed messages move, so none is missed."""
         for queue in (*reversed(self._levels), *self.queues):
             left = size = self._size(queue)
-            if size and self._report.dry_run and self._counts_deliveries(queue):
-                self._report.doubt(
-                    f"{counted(size, 'message')} in {queue} not checked: a quorum queue cannot be read without a "
-                    "change; the real run names the jobs that stay"
-                )
+            if size and (why := self._why_unread(queue)):
+                self._report.doubt(f"{counted(size, 'message')} in {queue} not checked: {why}")
+                continue
+            if size and self._is_read_singly(queue):
+                yield from self._singly(queue, size)
                 continue
             if late := self._late.pop(queue, []):
                 yield from self._batch(queue, late)
@@ -101,17 +86,48 @@ class Rabbit:
             if size or late:
                 self._flush(queue)
 
+    def _why_unread(self, queue: str) -> str | None:
+        if not self._is_celerys and is_suspects(queue):
+            return "in quarantine, reading a job may count as its last crash; let a Leveret worker finish them"
+        if self._is_read_singly(queue) and self._arguments(queue).get("x-delivery-limit") == 0:
+            return (
+                "with its x-delivery-limit of 0, RabbitMQ would drop a job if this command were killed; "
+                "let a Celery worker run them"
+            )
+        if self._report.dry_run and self._counts_deliveries(queue):
+            return "a quorum queue cannot be read without a change; the real run names the jobs that stay"
+        return None
+
+    def _is_read_singly(self, queue: str) -> bool:
+        # Any message may be at a delivery limit. That of Leveret's queues is high, and leads to their dead jobs.
+        return self._is_celerys and self._is_renewed(queue)
+
+    def _singly(self, queue: str, size: int) -> Iterator[list[Waiting]]:
+        """Yield the messages that this run has not seen. Its own copies in front of them go to the end again."""
+        copies = self._renewal.copies
+        left, passed = size - copies[queue], 0
+        while left > 0 and self._size(queue) > copies[queue]:
+            for message in self._take_one(queue):
+                if self._renewal.is_copy(message):
+                    # RabbitMQ 4.2 delivers two urgent messages for each other one. Strict priorities would never end.
+                    passed += 1
+                    self._renewal.keep(queue, message, hold=passed > 3 * copies[queue])
+                else:
+                    left, passed = left - 1, 0
+                    yield from self._batch(queue, [message])
+
     def close(self) -> None:
         """Put back what stays, also the batch at which an error or a signal has ended the run."""
         if self._open is not None:
             queue, messages = self._open
             self._keep(queue, messages)
-            while is_ordered(queue) and (wanted := min(BATCH, self._size(queue))):  # no later job may overtake them
-                self._keep(queue, self._take(queue, wanted))
-            self._flush(queue)
+            if not self._is_read_singly(queue):
+                while is_ordered(queue) and (wanted := min(BATCH, self._size(queue))):  # no job may overtake them
+                    self._keep(queue, self._take(queue, wanted))
+                self._flush(queue)
         for queue, messages in self._late.items():
             self._keep(queue, messages)
-        for queue, refused in self._renewal.finish(self._channel).items():
+        for queue, refused in self._renewal.finish().items():
             self._report.doubt(
                 f"{queue} has refused the copies of {counted(refused, 'message')}, so RabbitMQ counts a delivery, and "
                 "drops them if that exceeds the delivery-limit; raise the queue's max-length before the next run"
@@ -120,7 +136,7 @@ class Rabbit:
     def _flush(self, queue: str) -> None:
         # A channel passes 32 acknowledgements on to a quorum queue, and the others when those are stored. Closing it
         # loses them. Each of these calls waits for the queue's log.
-        self._late[queue] = [each for _ in range(2) if (each := self._channel.basic_get(queue))]
+        self._late[queue] = [each for _ in range(2) for each in self._take_one(queue)]
 
     def _is_renewed(self, queue: str) -> bool:
         # A copy would begin its delay again. At its limit, a delayed message only goes on to the next level.
@@ -152,10 +168,16 @@ class Rabbit:
         key = _DELAY.sub("", message.delivery_info["routing_key"])
         return in_one_of(self._bound(key), key, message, queue)
 
+    def _take_one(self, queue: str) -> list[Any]:
+        """Receive a message, if there is one. A quorum queue with a single active consumer refuses `basic_get`."""
+        if self._arguments(queue).get("x-single-active-consumer") if self._is_read_singly(queue) else is_ordered(queue):
+            return self._take(queue, min(self._size(queue), 1))
+        return [message] if (message := self._channel.basic_get(queue)) else []
+
     def _take(self, queue: str, wanted: int) -> list[Any]:
         """Receive messages. Each batch has a new consumer, because held messages fill the prefetch of their own."""
         taken: list[Any] = []
-        self._channel.basic_qos(0, wanted, a_global=False)
+        self._channel.basic_qos(0, max(wanted, 1), a_global=False)
         consumer = self._channel.basic_consume(queue, callback=taken.append)
         with suppress(TimeoutError):  # some may have expired
             while len(taken) < wanted:

@@ -23,8 +23,10 @@ from leveret.celery._migrate.back import Back
 from leveret.celery._migrate.brokers import Waiting, connected, is_rabbitmq, shown_url
 from leveret.celery._migrate.celery_workers import has_had_workers, running_workers
 from leveret.celery._migrate.forward import Forward
+from leveret.celery._migrate.origins import remember_origin
 from leveret.celery._migrate.own_broker import own_broker
-from leveret.celery._migrate.rabbitmq import Rabbit, state_of
+from leveret.celery._migrate.queue_facts import state_of
+from leveret.celery._migrate.rabbitmq import Rabbit
 from leveret.celery._migrate.redis_lists import Redis
 from leveret.celery._migrate.report import Report
 from leveret.celery._routes import declared_queues, queues_for_key
@@ -116,6 +118,8 @@ class _ToLeveret:
                 report.doubt("Celery has none of the app's queues in this virtual host; check its URL")
         self._note_unknown(source.queues)
         self._check_stopped(source.workers())
+        if source.queues and not report.dry_run:
+            remember_origin(connection_of(self.app.leveret).client(), celery)
         self._move(source.batches, source.total(), source.close)
         if not self.workers_exited and has_had_workers(celery, conf):
             report.doubt(
@@ -132,6 +136,8 @@ class _ToLeveret:
         with nullcontext() if report.dry_run else source.locked():
             if not report.dry_run:
                 source.remember_lists()
+                if source.keys.declared():
+                    remember_origin(connection_of(self.app.leveret).client(), celery)
             self._move(partial(source.batches, dry_run=report.dry_run), source.total())
         if not report.seen_queues():
             report.doubt(*source.keys.doubts())

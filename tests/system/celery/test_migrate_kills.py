@@ -1,0 +1,232 @@
+"""`migrate` is killed at chosen points, or meets a full queue or a wrong address. Workers count what they run."""
+
+from urllib.parse import urlsplit
+
+import amqp
+import pytest
+from support.celery_releases import counts, ran, reasons, with_quorum_queue
+from support.processes import until
+
+pytestmark = [pytest.mark.long("starts Celery and many commands"), pytest.mark.each_broker_in_ci]
+NIGHT = pytest.mark.nightly("CI has time for few runs of Celery")
+FULL = {"x-max-length": 3, "x-overflow": "reject-publish"}
+BACK = '--back "$NEW" "$OLD"'
+
+KILLS = """
+import amqp, itertools
+from leveret.celery._migrate import back, forward
+def kill_after(owner, name, number=1, having=b""):
+    real, calls = getattr(owner, name), itertools.count(1)
+    def call(self, first, *args, **kwargs):
+        answer = real(self, first, *args, **kwargs)
+        if (not having or having in bytes(first)) and next(calls) == number:
+            os.kill(os.getpid(), 9)
+        return answer
+    setattr(owner, name, call)
+if "KILL" in os.environ:
+    eval(f"kill_after({os.environ['KILL']})")
+"""
+AFTER_A_COPY = "amqp.transport.TCPTransport, 'write', 2, b'shop.add'"
+
+
+def connect(url):
+    parts = urlsplit(url)
+    return amqp.Connection(f"{parts.hostname}:{parts.port}", virtual_host=parts.path[1:])
+
+
+def kill(site, point, words='"$OLD" "$NEW"'):
+    """Run the command until it is killed, and wait until RabbitMQ has noticed that."""
+    if KILLS not in (site.folder / "new/shop.py").read_text():
+        site.add("new", KILLS)
+    site.run(f'cd new && env KILL="{point}" leveret celery -A shop migrate {words}', expect=-9)
+    source = site.new if words == BACK else site.old
+
+    def is_unlocked():
+        with connect(source) as connection, pytest.raises((amqp.NotFound, amqp.ResourceLocked)) as caught:
+            connection.channel().queue_declare("leveret-migrate.lock", passive=True)
+        return caught.type is amqp.NotFound
+
+    until(lambda: source.startswith("redis") or is_unlocked(), "the end of the connection")
+
+
+def send(site, release, jobs, options=""):
+    site.python(release, f"for n in range({jobs}): add.apply_async([n], task_id=f'{{n:03}}', {options})")
+    return [f"{n:03}" for n in range(jobs)]
+
+
+def run_by_celery(site, at_least):
+    with site.running("cd old && celery -A shop worker -P solo --without-mingle"):
+        return run_to_the_end(site, "old", at_least)
+
+
+def run_by_leveret(site, at_least):
+    with site.running("cd new && leveret celery -A shop worker -P threads -c 1"):
+        return run_to_the_end(site, "new", at_least)
+
+
+def run_to_the_end(site, release, at_least):
+    def jobs():
+        return [job for job in ran(site) if not job.startswith("end")]
+
+    until(lambda: len(jobs()) >= at_least, "the jobs")
+    last = f"end{len(ran(site))}"
+    site.python(release, f"add.apply_async([0], task_id={last!r})")
+    until(lambda: last in ran(site), "the end of the queue")
+    return jobs()
+
+
+@NIGHT
+def test_a_queue_with_a_delivery_limit_of_0_is_not_read(site_on):
+    others = FULL | {"x-dead-letter-exchange": "", "x-single-active-consumer": True}
+    site = with_quorum_queue(site_on("rabbitmq", "sqlite"), others | {"x-delivery-limit": 0})
+    jobs = send(site, "old", 2)
+    assert "x-delivery-limit of 0" in str(site.migrate(expect=1)["notes"])
+    assert run_by_celery(site, 2) == jobs
+
+
+@NIGHT
+def test_a_kill_drops_only_one_of_the_jobs_at_their_delivery_limit(site_on):
+    site = with_quorum_queue(site_on("rabbitmq", "sqlite"), {"x-delivery-limit": 1})
+    send(site, "old", 9, "serializer='pickle'")
+    with connect(site.old) as connection:
+        with connection.channel() as channel:
+            assert all(channel.basic_get("celery") for _ in range(9))
+        until(lambda: connection.channel().queue_declare("celery", passive=True).message_count == 9, "their return")
+    kill(site, "forward.Forward, '_stays', 5")
+    assert counts(site.migrate(expect=1)) == (0, 0, 8)
+    assert len(set(found := run_by_celery(site, 8))) == len(found) == 8
+
+
+@NIGHT
+@pytest.mark.parametrize("arguments", [{}, {"x-single-active-consumer": True}])
+def test_urgent_jobs_that_stay_are_named_once_and_hide_no_others(site_on, arguments):
+    site = with_quorum_queue(site_on("rabbitmq", "sqlite"), arguments)
+    marked = "headers={'x-leveret-copied-by': 'migrate'}"
+    send(site, "old", 20, f"{marked}, **(dict(serializer='pickle', priority=9) if n < 3 else {{}})")
+    assert counts(site.migrate(expect=1)) == (17, 0, 3)
+    assert run_by_celery(site, 3) == ["000", "001", "002"]
+
+
+@NIGHT
+def test_a_queue_above_its_max_length_loses_no_job_that_stays(site_on):
+    site = with_quorum_queue(site_on("rabbitmq", "sqlite"), FULL)
+    site.python(
+        "old",
+        """
+app.conf.broker_transport_options = {}
+with app.producer_or_acquire() as producer:
+    producer.channel.tx_select()  # the queue takes all messages of one commit
+    for n in range(9):
+        add.apply_async([n], task_id=str(n), producer=producer, serializer="pickle" if n < 3 else "json")
+    producer.channel.tx_commit()
+""",
+    )
+    report = site.migrate(expect=1)
+    assert (counts(report), "refused" in str(report["notes"])) == ((6, 0, 3), False)
+    with site.running("cd old && celery -A shop worker -P solo --without-mingle"):
+        until(lambda: ran(site) == ["0", "1", "2"], "the jobs")
+
+
+@pytest.mark.parametrize("new", ["sqlite", pytest.param("rabbitmq+sqlite", marks=NIGHT)])
+def test_jobs_that_a_full_queue_of_celerys_refuses_stay_in_leveret(site_on, new):
+    site = with_quorum_queue(site_on("rabbitmq", new), FULL)
+    send(site, "old", 4)
+    site.python("new", "add.apply_async([1], task_id='full'); add.apply_async([1], queue='mail')")
+    report = site.back("-Q celery,mail", expect=1)
+    assert (counts(report), "max-length" in reasons(report)["full"]) == ((1, 0, 1), True)
+    assert run_by_leveret(site, 1) == ["full"]
+
+
+@NIGHT
+def test_kills_on_the_way_back_make_no_job_dead_with_a_sql_store(site_on):
+    site = site_on("redis", "rabbitmq+sqlite")
+    jobs = send(site, "new", 5)  # without acks_late, they have max_crashes=1
+    for point in (AFTER_A_COPY, *["back.Back, '_move'"] * 3):
+        kill(site, point, BACK)
+    assert run_by_leveret(site, 5) == jobs
+
+
+@NIGHT
+def test_the_way_back_leaves_ordered_jobs_in_their_order(site_on):
+    site = site_on("redis", "rabbitmq")
+    site.add("new", "@app.leveret.task(queue='celery', ordered=True, key='key')\ndef step(key: int, n: int): add(n)")
+    site.python("new", "for n in range(3): step.send(0, n)")
+    assert counts(site.back(expect=1)) == (0, 0, 3)
+    with site.running("cd new && leveret celery -A shop worker -P threads -c 1"):
+        until(lambda: len(site.runs()) >= 3, "the jobs")
+    assert [values for _, _, values in site.runs()] == ["(0,)", "(1,)", "(2,)"]
+
+
+@NIGHT
+def test_the_way_back_counts_no_crash_of_a_job_in_quarantine(site_on):
+    site = site_on("redis", "rabbitmq+sqlite")
+    site.python(
+        "new",
+        """
+from leveret._tasks.publishing import connection_of
+connection_of(app.leveret).client().declare("celery.suspects")
+add.apply_async([1], task_id="job", leveret={"max_crashes": 3})
+""",
+    )
+    with connect(site.new) as connection:
+        channel = connection.channel()
+        message = channel.basic_get("celery", no_ack=True)
+        message.properties["application_headers"] = {**(message.headers or {}), "x-leveret-suspect": "single"}
+        channel.basic_publish_confirm(message, routing_key="celery.suspects")
+        channel.basic_reject(channel.basic_get("celery.suspects").delivery_tag, requeue=True)
+    for _ in range(2):
+        assert "let a Leveret worker finish" in str(site.back(expect=1))
+    assert run_by_leveret(site, 1) == ["job"]
+
+
+@NIGHT
+@pytest.mark.parametrize("old", ["redis", "rabbitmq"])
+def test_jobs_go_back_to_another_place_than_their_origin_only_if_a_worker_answers(site_on, node, old):
+    site = site_on(old, "sqlite")
+    jobs = send(site, "old", 1)
+    site.migrate()
+    right = site.old
+    other = right[:-1] + "4" if old == "redis" else node.add_vhost(right.rpartition("/")[2] + "x")
+    site.environment["OLD"] = other
+    site.add("old", f"app.conf.broker_url = {other!r}")
+    site.knows_steps()
+    assert "the site has moved from" in reasons(site.back(expect=1))["000"]
+    assert site.migrate(f'--back "$NEW" {right.replace("127.0.0.1", "localhost")} --dry-run')["moved"] == 1
+    with site.celery_worker():
+        site.back()
+        until(lambda: ran(site) == jobs, "the job")
+
+
+@NIGHT
+def test_a_job_stays_if_the_stopped_workers_of_a_virtual_host_have_not_read_its_queue(site_on):
+    site = site_on("rabbitmq", "sqlite")
+    with site.celery_worker():
+        site.python("new", "add.delay(1); add.apply_async([1], task_id='video', queue='video')")
+    report = site.back(expect=1)
+    assert (counts(report), "never read" in reasons(report)["video"]) == ((1, 0, 1), True)
+    assert counts(site.back("-Q video")) == (1, 0, 0)
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("redis", "sqlite"),
+        pytest.param("rabbitmq", "postgresql", marks=NIGHT),
+        pytest.param("redis", "rabbitmq+sqlite", marks=NIGHT),
+    ],
+)
+def test_jobs_that_have_finished_since_a_kill_do_not_move_again(site_on, old, new):
+    site = site_on(old, new)
+    site.python(
+        "old",
+        """
+add.apply_async([1], task_id="plain"), add.apply_async([1], task_id="again")
+add.apply_async([None], task_id="fails")
+(add.s(1).set(task_id="first") | add.s(2).set(task_id="second"))()
+""",
+    )
+    kill(site, "forward.Forward, 'move'")
+    jobs = run_by_leveret(site, 5)
+    site.python("old", "add.apply_async([1], task_id='again')")
+    assert counts(site.migrate()) == (5, 0, 0)
+    assert run_by_leveret(site, 6) == ["again", *jobs]
