@@ -114,13 +114,13 @@ class _ToLeveret:
         if not self.only:
             found = ", ".join(source.queues) or "none"
             report.note(f"RabbitMQ cannot list its queues; found {found}; name any others with -Q")
-            if not source.queues:
-                report.doubt("Celery has none of the app's queues in this virtual host; check its URL")
         self._note_unknown(source.queues)
         self._check_stopped(source.workers())
         if source.queues and not report.dry_run:
             remember_origin(connection_of(self.app.leveret).client(), celery)
         self._move(source.batches, source.total(), source.close)
+        if not (self.only or source.queues or report.filled_queues()):  # delayed jobs may precede their queue
+            report.doubt("Celery has none of the app's queues in this virtual host; check its URL")
         if not self.workers_exited and has_had_workers(celery, conf):
             report.doubt(
                 "a Celery worker that is stopping may still hold jobs, which RabbitMQ does not show; when all have "
