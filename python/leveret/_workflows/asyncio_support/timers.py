@@ -205,7 +205,7 @@ def _holds_wait_for(cancelled: asyncio.Task[Any]) -> bool:
     if scope is None or not _hold(scope, max((each.made for each in branch_of(cancelled)), default=0)):
         return False
     scope.late_timer, end = (timer, timer.fire) if timer.owner else (None, work.cancel)
-    handle = _register(loop, timer, scope.began, partial(loop.call_soon, timer.on_due, end))
+    handle = _register(loop, timer, scope.began, lambda: loop.call_soon(timer.on_due, end))
 
     def leave(_work: object) -> None:
         hook.held = ()
@@ -315,8 +315,9 @@ def _cancel_soon(loop: Any, set_soon: Any, owner: object, deliver: Callable[[], 
 def _turn_of(loop: Any, callback: object) -> asyncio.Future[None] | None:
     """Return what a callback waits for, if it lets a watchdog go on that had no time to sleep."""
     task, holder = asyncio.current_task(loop), (reference := run_holder.get()) and reference()
-    turn = holder.turn_of(task) if holder and task and getattr(callback, "__self__", None) is task else None
-    if turn is not None:
+    if getattr(callback, "__self__", None) is not task or task is None or holder is None:
+        return None
+    if (turn := holder.turn_of(task)) is not None:
         observe(task).held = (turn,)
     return turn
 
