@@ -310,7 +310,7 @@ void driver::sleep(time_point until, std::unique_lock<std::mutex>& in_round) {
   const int ready = ::ppoll(watched, 2, &timeout, nullptr);
   may_lend_ = false;
   in_round.lock();
-  if (left_work_ != nullptr) return std::exchange(left_work_, nullptr)->work(*session_);
+  if (left_work_ != nullptr && session_) return std::exchange(left_work_, nullptr)->work(*session_);
   if (ready <= 0) return;
   if (watched[0].revents != 0) os::clear_event(wakeup_);
   if (watched[1].revents != 0) read_notifications(true);
