@@ -9,24 +9,28 @@ import time
 from contextvars import ContextVar
 from enum import Enum
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from leveret import _core
 from leveret._base.blocking import new_lock
 from leveret._base.clock import now
-from leveret._base.errors import Unsupported, Waiting
+from leveret._base.errors import BrokerUnavailable, PublishUnknown, Unsupported, Waiting
 from leveret._base.queue_names import is_ordered
 from leveret._workflows.waiting import Wait, among, final, is_wait, wait_of
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from concurrent.futures import Future
 
     from leveret._core import Client, JobProbe
     from leveret._jobs.connection import Connection
     from leveret._jobs.steps_format import Kind
 
-__all__ = ["DOING", "Mistake", "Run"]
+__all__ = ["DOING", "OUTAGES", "Mistake", "Run"]
 
+T = TypeVar("T")
+
+OUTAGES = (BrokerUnavailable, PublishUnknown)
 DOING = {
     "step": "run the step",
     "sleep": "sleep",
@@ -40,6 +44,8 @@ _CLOCK_TICK = 10
 """Milliseconds by which the clock of the grace period may be behind."""
 _REPLAY_PAUSE = 1.0
 """Seconds without a call after which a run counts as having passed its stored steps."""
+_OUTAGE_PAUSE = 0.5
+"""Seconds before a request is repeated."""
 
 _stopped: ContextVar[object] = ContextVar("leveret.stopped", default=None)
 """Marks the threads and asyncio tasks in which a run has raised `Waiting`."""
@@ -152,6 +158,16 @@ class Run:
     def grace_is_short(self) -> bool:
         """Return whether the worker stops, and might cut off a step that is somewhat slower than the slowest so far."""
         return (left := self.probe.grace_left()) is not None and left / 1000 < 2 * self.slowest_step + _SPARE
+
+    def through_outages(self, request: Callable[[], T]) -> T:
+        """Make a request of the store. A job that gets no second run repeats it until its worker stops."""
+        while True:
+            try:
+                return request()
+            except OUTAGES:
+                if not (self.never_twice and self.probe.running()) or self.is_cut_off:
+                    raise
+            time.sleep(_OUTAGE_PAUSE)
 
     def use_name(self, name: str) -> bool:
         """Add a name to `names`. Return False if it was there."""

@@ -330,14 +330,33 @@ def test_a_run_that_cannot_reach_the_store_is_not_an_attempt(app, calls, monkeyp
     assert (dead.attempts, dead.message) == (1, "another broker")
 
 
-def test_an_outage_repeats_no_step_of_a_job_that_must_not_start_twice(app, calls, monkeypatch):
+@pytest.mark.parametrize("charges", [0, 1])
+def test_a_job_that_must_not_start_twice_waits_for_the_end_of_an_outage(app, calls, monkeypatch, charges):
     def unreliable(_steps):
-        if calls["x"] == 1 and not calls["outages"]:
+        if calls["x"] == charges and calls["outages"] < 2:
+            calls["outages"] += 1
+            raise leveret.BrokerUnavailable("the store")
+        return client_of(app)
+
+    def flow():
+        calls["runs"] += 1
+        current_job().step("charge", calls.update, "x")
+        return "paid"
+
+    monkeypatch.setattr(Run, "client", property(unreliable))
+    assert run_once(app, flow, max_retries=0, max_crashes=1) == "paid"
+    assert calls == {"runs": 1, "x": 1, "outages": 2}
+
+
+def test_that_wait_ends_with_the_grace_period_and_repeats_no_step(app, calls, monkeypatch):
+    def unreliable(_steps):
+        if calls["x"] == 1 and calls["outages"] < 2:
             calls["outages"] += 1
             raise leveret.BrokerUnavailable("the store")
         return client_of(app)
 
     monkeypatch.setattr(Run, "client", property(unreliable))
+    monkeypatch.setattr(Run, "is_cut_off", property(lambda _: calls["outages"] == 2))
     dead = run_once(app, lambda: current_job().step("charge", calls.update, "x"), max_retries=0, max_crashes=1)
     assert (calls["x"], dead.message) == (1, "the store")
 

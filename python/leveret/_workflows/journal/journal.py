@@ -65,7 +65,7 @@ class Journal:
     def _load(self) -> Entries:
         run, began = self._run, now()
         try:
-            found = self.version.accept(Entries(run.connection, run.client, run.gate))
+            found = self.version.accept(run.through_outages(lambda: Entries(run.connection, run.client, run.gate)))
         except Unsupported as error:
             raise final(error) from None
         self.other_runs.watch(found, began)
@@ -86,7 +86,7 @@ class Journal:
         if entries.knows(key):
             return entries.values.get(key)
         self.other_runs.refresh()  # afterwards, their entries would look like those of earlier runs
-        return entries.get(self._run.client, key)
+        return self._run.through_outages(lambda: entries.get(self._run.client, key))
 
     def find(self, key: str) -> Step | None:
         """Return an entry."""
@@ -95,11 +95,12 @@ class Journal:
 
     def write(self, key: str, value: bytes, *, failed: bool = False) -> bytes | None:
         """Store an entry, and return the value that was there first. Only a `failed` one is replaced."""
-        self.version.store()
+        run = self._run
+        run.through_outages(self.version.store)
         if key.startswith(FAILED) and not self.other_runs.allow_failure(key):
             return None  # the run ends before its next new call
         is_new = self.other_runs.before_write(key)
-        earlier = self._run.client.keep_entry(self._run.gate, self._run.id, key, value, failed)
+        earlier = run.through_outages(lambda: run.client.keep_entry(run.gate, run.id, key, value, failed))
         self.other_runs.after_write(key, value, earlier, is_new=is_new)
         return earlier
 
