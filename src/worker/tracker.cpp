@@ -137,6 +137,7 @@ void tracker::admit(consumed_queue& queue, delivery&& d, bool forgiven) {
   const bool needless = action == redelivery_action::count_return && queue.all_seem_returned(c_.settings.most.messages);
   if (action != redelivery_action::run && !needless) return set_aside(queue, d, action);
   if (lost_.keep_behind_moves(queue, d)) return;
+  if (auto move = once_.protect(queue, d)) return settler_.move_on(queue, d, std::move(*move));
   if (!limited_.park(queue, d) && !quarantine_.keep(queue, d)) run(queue, std::move(d));
 }
 

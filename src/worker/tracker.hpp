@@ -29,6 +29,7 @@
 #include "worker/reporting/worker_report.hpp"
 #include "worker/settler.hpp"
 #include "worker/starting/job_starts.hpp"
+#include "worker/starting/once_tasks.hpp"
 
 namespace leveret::core {
 
@@ -125,6 +126,7 @@ class tracker {
   repeated_requests repeated_;
   checkpoints checkpoints_;
   job_starts starts_;
+  once_tasks once_{c_};
   batch_collector batches_;
   lost_deliveries lost_;
   late_successes late_{c_, settler_, [this] { look_for_ends(); }};

@@ -131,6 +131,8 @@ class Site:
             self._add_celery(url)
         self.app: leveret.App = self.celery.leveret if self.celery else leveret.App(url)
         self.apps = [self.app]
+        self.unaware: dict[str, Any] = {}
+        """The payments' tasks as a sender has them that does not know of their `max_crashes`."""
         self._add_tasks(features)
         if "digest" in features:
             self._add_digest()
@@ -169,7 +171,12 @@ class Site:
             kind, handlers = (
                 (self.app.batch_task, (call, call_async)) if "batch" in names else (self.app.task, (work, work_async))
             )
-            kind(name=task_name(names), queue=QUEUES[0], backoff=BACKOFF, **settings)(handlers["coroutine" in names])
+            task, handler = task_name(names), handlers["coroutine" in names]
+            settings |= {"name": task, "queue": QUEUES[0], "backoff": BACKOFF}
+            if "payment" in names and "order" not in names:
+                self.unaware[task] = kind(**settings | {"max_crashes": None})(handler)
+                del self.app.tasks[task]
+            kind(**settings)(handler)
         for queue in QUEUES[1:]:
             self.app.task(name=queue, queue=queue)(work)  # workers read the queues of their tasks
 

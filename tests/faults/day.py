@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 import time
+import zlib
 from abc import ABC, abstractmethod
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -185,7 +186,9 @@ class Day(ABC):
         return sent
 
     def _sender(self, job: Job) -> Any:
-        return self.app.tasks[task_name(job.features)].options(**job.options)
+        name = task_name(job.features)
+        is_unaware = "sql" in self.plan.has and name in self.site.unaware and zlib.crc32(job.name.encode()) % 3 == 0
+        return (self.site.unaware if is_unaware else self.app.tasks)[name].options(**job.options)
 
     def _arguments(self, job: Job, **changes: Any) -> tuple[Any, ...]:
         if "native" in job.features:

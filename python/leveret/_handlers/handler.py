@@ -397,7 +397,8 @@ def _types_of(task: Task[..., Any]) -> tuple[Any, Any, str]:
     if returns is not typing.NoReturn and returns is not typing.Never:
         cause = import_error_of(spec.function, "return") if isinstance(returns, str) else None
         readable_or_any(returns, "the result", task.name, cause)
-    return parameters, result_types, json.dumps(_signature(task) | _backoff_of(spec.policy), ensure_ascii=False)
+    for_worker = _backoff_of(spec.policy) | ({"starts_once": True} if spec.settings.max_crashes == 1 else {})
+    return parameters, result_types, json.dumps(_signature(task) | for_worker, ensure_ascii=False)
 
 
 def _backoff_of(policy: Policy) -> dict[str, Any]:
