@@ -233,7 +233,7 @@ def test_old_cancellations_are_forgotten_only_when_their_jobs_are_gone(site):
 
 
 @pytest.mark.parametrize("site", ["postgresql"], indirect=True)
-def test_old_cancellations_are_forgotten_only_when_all_messages_of_their_time_are_gone(site):
+def test_old_cancellations_are_forgotten_only_when_their_messages_are_gone(site):
     def tidy_up():
         site.sql("UPDATE cleaning SET time = 0")
         with site.worker("--queue", "another"):
@@ -243,11 +243,11 @@ def test_old_cancellations_are_forgotten_only_when_all_messages_of_their_time_ar
     site.sql(f"INSERT INTO cancelled VALUES ('{waiting[0].id}', 1, now_ms(), false)")  # noqa: S608 - as above
     site.sql("UPDATE counter SET n = n + 1 WHERE name = 'cancelled'")
     site.sql("UPDATE cancelled SET time = time - 365 * 86400000::bigint")
-    site.sql("UPDATE body SET stored = stored - 365 * 86400000::bigint")
     tidy_up()
     with site.worker("--burst") as worker:
         assert worker.summary()["cancelled"] == 1
     assert site.began() == ["wanted"]
+    site.sql("UPDATE cancelled SET needed = needed - 365 * 86400000::bigint")
     tidy_up()
     assert site.sql("SELECT id FROM cancelled") == []
 
