@@ -129,6 +129,8 @@ void tracker::admit(consumed_queue& queue, delivery&& d, bool forgiven) {
   if (is_known_by_reports(c_, d.msg) && (d.was_returned() || crashes_of(d) > 0)) {
     record_left(c_.broker, d.msg, c_.events.wall() - 1, c_.returner);
   }
+  // Also while it stops, because a release could make such a job dead.
+  if (auto move = once_.protect(queue, d)) return settler_.move_on(queue, d, std::move(*move));
   if (c_.stopping || queues_.is_paused(queue)) return give_back(queue, d, false);
   if (lost_.keep_waiting(queue, d)) return;
   if (forgiven) return settler_.move_on(queue, d, plan_return_as_new(d, c_.events.wall(), c_.random, c_.returner));
@@ -137,7 +139,6 @@ void tracker::admit(consumed_queue& queue, delivery&& d, bool forgiven) {
   const bool needless = action == redelivery_action::count_return && queue.all_seem_returned(c_.settings.most.messages);
   if (action != redelivery_action::run && !needless) return set_aside(queue, d, action);
   if (lost_.keep_behind_moves(queue, d)) return;
-  if (auto move = once_.protect(queue, d)) return settler_.move_on(queue, d, std::move(*move));
   if (!limited_.park(queue, d) && !quarantine_.keep(queue, d)) run(queue, std::move(d));
 }
 

@@ -11,15 +11,16 @@ import pytest
 from support.paths import APPS
 from support.processes import PATIENCE, Worker, until
 from support.processes import leveret as command_line
+from support.proxy import ProxyProcess
 from support.streams import Host
 
 pytestmark = pytest.mark.more("kills workers")
 
 
-def worker(url, folder):
+def worker(url, folder, *more):
     (folder / "notes").touch()
     environment = os.environ | {"PYTHONPATH": str(APPS), "LEVERET_URL": url}
-    words = ("--processes", "1", "--threads", "12", "--default-task", "pay")
+    words = ("--processes", "1", "--threads", "12", *more)
     return Worker("paying:app", *words, environment=environment, cwd=folder)
 
 
@@ -48,7 +49,9 @@ def test_a_kill_starts_no_payment_twice_and_repeats_the_jobs_next_to_it(broker, 
         if broker == "rabbitmq":
             with pika.BlockingConnection(pika.URLParameters(amqp)) as connection:
                 connection.channel().basic_publish("", "default", line("pay", "without an id"))
-            payments.append("without an id")
+                limit = pika.BasicProperties(headers={"x-leveret-max-crashes": 1})
+                connection.channel().basic_publish("", "default", line("plain", "only the header"), limit)
+            payments += ["without an id", "only the header"]
         with worker(url, tmp_path) as first:
             until(lambda: notes(tmp_path).keys() == {*payments, *others}, "all jobs have begun")
             first.kill()
@@ -60,6 +63,48 @@ def test_a_kill_starts_no_payment_twice_and_repeats_the_jobs_next_to_it(broker, 
         assert notes(tmp_path) == Counter(payments + 2 * others + ends)
         with pytest.raises(leveret.JobDead, match="may have begun"):
             single.result(PATIENCE)
+
+
+def publish(amqp, names, *, has_ids):
+    with pika.BlockingConnection(pika.URLParameters(amqp)) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        for name in names:
+            properties = pika.BasicProperties(message_id=name if has_ids else None)
+            channel.basic_publish("", "default", line("pay", name), properties)
+
+
+def finish(url, folder):
+    (folder / "go").touch()
+    with worker(url, folder, "--burst") as last:
+        last.summary()
+
+
+@pytest.mark.parametrize("has_ids", [False, True])
+def test_a_moved_payment_whose_acknowledgement_is_lost_starts_once(node, tmp_path, has_ids):
+    amqp = Host(node).url
+    url = f"{amqp}?results={quote(f'sqlite:///{tmp_path}/jobs.db', safe='')}"
+    with ProxyProcess(node.port) as proxy, worker(url.replace(f":{node.port}", f":{proxy.port}"), tmp_path) as first:
+        proxy.tell("blackhole up")
+        publish(amqp, ["order"], has_ids=has_ids)
+        until(lambda: notes(tmp_path), "the job has begun")
+        first.kill()
+    with leveret.App(url) as app:
+        until(lambda: sum(queue.ready for queue in app.queues()) > 0, "its message has returned")
+    finish(url, tmp_path)
+    assert notes(tmp_path)["order"] == 1
+
+
+def test_a_worker_that_stops_makes_no_payment_without_an_id_dead(node, tmp_path):
+    amqp, names = Host(node).url, [f"order {number}" for number in range(600)]
+    url = f"{amqp}?results={quote(f'sqlite:///{tmp_path}/jobs.db', safe='')}"
+    finish(url, tmp_path)  # creates the queue
+    publish(amqp, names, has_ids=False)
+    with worker(url, tmp_path) as first:
+        first.stop()
+    finish(url, tmp_path)
+    found = notes(tmp_path)
+    assert [name for name in names if found[name] != 1] == []
 
 
 def test_an_ordered_batch_keeps_its_order_and_gets_a_warning(caplog):

@@ -18,7 +18,8 @@ constexpr std::size_t kMaxUnseen = 65'536;
 bool must_not_return(const incoming& m) {
   const auto is_count = [](const header& h) { return h.name == kHeaderCrashes; };
   const std::vector<header>& headers = m.props.headers;
-  return m.redelivered || starts_once(headers) || std::any_of(headers.begin(), headers.end(), is_count);
+  return m.redelivered || m.props.message_id.empty() || starts_once(headers) ||
+         std::any_of(headers.begin(), headers.end(), is_count);
 }
 
 }  // namespace
@@ -38,6 +39,8 @@ delivery deliveries::add(const channel_ptr& from, incoming&& message) {
     // The queue is not known to count, but a first delivery was never returned in any case.
     d.returns = from->sub().is_classic() || d.redelivered ? -1 : 0;
   }
+  // Each delivery of such a message gets another id, so no store can tell what became of the earlier one.
+  if (p.message_id.empty() && d.redelivered) set_header(p.headers, kHeaderBegun, "1");
   d.msg.id = p.message_id.empty() ? make_message_id(context_.events.wall(), context_.random) : std::move(p.message_id);
   if (d.returns > 0 && !unseen_.empty()) {
     const auto unseen = unseen_.find(d.msg.id);
