@@ -40,15 +40,14 @@ SIMDJSON, SQLITE = "simdjson", "SQLite alone"
 @functools.cache
 def codec() -> str:
     """Build the program that reads lines as a worker does, once a run; return its path."""
-    program = ROOT / "build/bench/codec"
-    program.parent.mkdir(parents=True, exist_ok=True)
-    folders = ("src/base/linux", "src/message", "src/codec")
-    sources = ["benchmarks/codec.cpp", *(str(path) for folder in folders for path in (ROOT / folder).glob("*.cpp"))]
-    command = ["g++", "-std=c++17", "-O3", "-DNDEBUG", "-Isrc", "-Iinclude", *sources, "-lsimdjson", "-o", str(program)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
-    if done.returncode != 0:
-        raise NotMeasuredError(f"cannot build codec.cpp: {(done.stderr.strip().splitlines() or [''])[-1]}")
-    return str(program)
+    folder = "build/bench-codec"
+    environment = {"CXX": "g++", **os.environ}  # as in the package's build, so that ccache has the core
+    for words in (["--preset", "release", "-B", folder], ["--build", folder, "--target", "codec_benchmark"]):
+        command = ["cmake", *words]
+        done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT, env=environment)
+        if done.returncode != 0:
+            raise NotMeasuredError(f"cannot build codec.cpp; see the output of: {' '.join(command)}")
+    return str(ROOT / folder / "codec_benchmark")
 
 
 def read(program: str, path: Path, expected: int) -> tuple[float, None]:
