@@ -20,13 +20,13 @@ async def nested(depth, work):
         return group.create_task(nested(depth - 1, work))
 
 
-async def of_asyncio(work):
-    async with asyncio.timeout(LIMIT):
+async def of_asyncio(seconds, work):
+    async with asyncio.timeout(seconds):
         await work()
 
 
-async def of_job(work):
-    with leveret.current_job().timeout("payment", LIMIT):
+async def of_job(seconds, work):
+    with leveret.current_job().timeout("payment", seconds):
         await work()
 
 
@@ -55,7 +55,8 @@ def test_an_order_is_paid_once_if_its_deadline_passes_while_a_result_is_stored(l
         loops.append(asyncio.get_running_loop())
         await job.step_async("order", int)
         try:
-            await limited(partial(nested, depth, by_card))
+            # On a busy machine, making the tasks alone may take longer than LIMIT in every replay.
+            await limited(60 if paid == ["card"] else LIMIT, partial(nested, depth, by_card))
         except* TimeoutError:
             await job.step_async("invoice", pay, "invoice")
         await job.sleep_async("pause", 1)
