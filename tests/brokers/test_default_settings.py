@@ -76,6 +76,10 @@ def test_jobs_and_schedules_go_on_when_the_cluster_has_dropped_a_frozen_server(c
             print(f"\njobs run after {time.time() - began:.0f} s")
             until(lambda: has_ticked(tmp_path, began + 2), "the schedule runs again")
             print(f"the schedule runs after {time.time() - began:.0f} s")
+            began, job = time.time(), app.send_task("write", [os.devnull, 8], queue="other")
+            with Worker("tasks:app", "--queue", "other", "--url", url, cwd=tmp_path):
+                assert job.result(2 * PATIENCE) == 8
+                print(f"a new worker runs its first job after {time.time() - began:.0f} s")
         finally:
             frozen.kill()  # by default, RabbitMQ does not mend a partition
             frozen.start()

@@ -301,7 +301,7 @@ void stream_facts::read(std::int64_t after, reply then) {
     q.timer = reactor_.after(kPatience, [this] {
       forget_confirmed();
       answer_all();
-      reader_->catch_up();
+      reader_->miss_message();
     });
     questions_.push_back(std::move(q));
   });

@@ -153,7 +153,7 @@ void leaders::sent(const std::string& name, time when, const maybe_failure& why)
     if (!r.sending || r.sent != when) return;
     r.sending = false;
     answer(r, failed);
-    if (!failed) reader_->catch_up();
+    if (!failed) reader_->miss_message();
   };
   if (why) {
     give_up(why);

@@ -18,7 +18,8 @@ constexpr std::chrono::milliseconds kSeemsEmpty{100};
 constexpr std::chrono::seconds kIsEmpty{1};
 constexpr std::chrono::seconds kNoNews{10};  // a busy broker may be slow
 constexpr std::chrono::seconds kReadTimeout{30};
-constexpr int kQuietSteps = 12;  // of half a heartbeat interval
+constexpr int kMostDoublings = 3;  // of kChannelStart
+constexpr int kQuietSteps = 12;    // of half a heartbeat interval
 // While a stream gets another leader, no server has a running replica. These rounds take about 2 s.
 constexpr std::uint32_t kRoundsWithoutReplica = 6;
 
@@ -56,6 +57,10 @@ void stream_reader::catch_up() {
                    }));
 }
 
+void stream_reader::miss_message() {
+  if (phase_ == phase::current) catch_up();
+}
+
 void stream_reader::begin_again() {
   place_ = -1;
   catch_up();
@@ -65,7 +70,7 @@ void stream_reader::leave_channel() {
   ++attempt_;
   last_attempt_ = reactor::clock::now();
   last_tag_ = 0;
-  checks_place_ = false;
+  checks_place_ = is_starting_ = false;
   if (const auto old = std::exchange(channel_, nullptr)) old->close();
 }
 
@@ -77,10 +82,19 @@ void stream_reader::consume(const table& from, std::uint16_t prefetch) {
   }
   const auto opened = channel_ = c->open_channel(weak_from_this());
   if (!opened) return on_closed(AMQP_CHANNEL_ERROR, "no channel of the connection is free");
+  is_starting_ = true;
   consume_stream(*opened, stream_.name, from, prefetch, in_this_attempt([this](const call_result& answer) {
-    const bool may_be_empty = phase_ == phase::finding_end || (phase_ == phase::catching_up && !stream_.age.empty());
-    if (answer.done() && may_be_empty) mark_if_silent();
+    if (answer.done()) on_started();
   }));
+}
+
+void stream_reader::on_started() {
+  is_starting_ = false;
+  // The time that the start took does not count as silence.
+  const time now = reactor::clock::now();
+  last_news_ += now - std::exchange(last_attempt_, now);
+  const bool may_be_empty = phase_ == phase::finding_end || (phase_ == phase::catching_up && !stream_.age.empty());
+  if (may_be_empty) mark_if_silent();
 }
 
 void stream_reader::consume_from(std::int64_t place) { consume(table().integer(kOffset, place), kStreamPrefetch); }
@@ -183,6 +197,7 @@ void stream_reader::reach_end() {
   from_ = back_ = 0;
   behind_ = told_late_ = false;
   failures_ = 0;
+  late_starts_ = 0;
   servers_tried_ = 0;
   problem_.clear();
   stream_.on_current();
@@ -190,19 +205,28 @@ void stream_reader::reach_end() {
 
 // When a stream gets another leader, RabbitMQ may silently stop sending to its readers. So a reader without news takes
 // a new channel, which costs the broker no message. It also gives up its own link, whose server may be cut off.
+void stream_reader::replace_quiet_channel(reactor::clock::duration quiet, std::chrono::milliseconds step) {
+  if (is_starting_) {
+    if (quiet < kChannelStart * (1 << late_starts_)) return;
+    late_starts_ = std::min(late_starts_ + 1, kMostDoublings);
+    leave_channel();
+    close_own_link();
+    catch_up();
+  } else if (phase_ != phase::current) {
+    if (quiet >= kNoNews) catch_up();
+  } else if (quiet >= kQuietSteps * step) {
+    leave_channel();
+    close_own_link();
+    consume_from(place_ + 1);
+  }
+}
+
 void stream_reader::watch() {
   const auto step = std::clamp<std::chrono::milliseconds>(limits_.heartbeat, kIsEmpty, kNoNews) / 2;
   timer_ = reactor_.after(step, [this, self = shared_from_this(), step] {
     watch();
     const time now = reactor::clock::now();
-    const auto quiet = now - std::max(last_news_, last_attempt_);
-    if (channel_ && phase_ == phase::current && quiet >= kQuietSteps * step) {
-      leave_channel();
-      close_own_link();
-      consume_from(place_ + 1);
-    } else if (channel_ && phase_ != phase::current && quiet >= kNoNews) {
-      catch_up();
-    }
+    if (channel_) replace_quiet_channel(now - std::max(last_news_, last_attempt_), step);
     if (!behind_ || now < last_news_ + kReadTimeout) return;
     const std::string why = used_link().up() == nullptr ? "there is no connection (" + used_link().detail() + ")"
                             : problem_.empty()          ? std::string("the broker did not answer")

@@ -10,6 +10,7 @@
 /// link would return the jobs that a worker holds.
 #pragma once
 
+#include <chrono>
 #include <cstdint>
 #include <functional>
 #include <memory>
@@ -23,6 +24,11 @@ class control;
 
 /// An argument of consumers, and a header that the broker sets.
 inline constexpr const char* kOffset = "x-stream-offset";
+
+/// How long a channel may take to start reading or writing a stream. While a server of the cluster is silent, RabbitMQ
+/// tries to reach it up to twice for each new channel, and waits 7 s each time. Channels that are replaced sooner would
+/// never start.
+inline constexpr std::chrono::seconds kChannelStart{20};
 
 void consume_stream(channel& ch, std::string_view stream, const table& from, std::uint16_t prefetch, on_reply then);
 
@@ -50,9 +56,10 @@ class stream_reader final : public channel_events, public std::enable_shared_fro
                 followed_stream stream)
       : reactor_(r), link_(l), control_(c), limits_(lim), random_(std::move(random)), stream_(std::move(stream)) {}
 
-  /// Finds the end of the stream, and reads up to it. Call it at first, for each new connection, and if a message does
-  /// not come.
+  /// Finds the end of the stream, and reads up to it. Call it at first, and for each new connection.
   void catch_up();
+  /// Call it if a message does not come. A reader that is already catching up goes on, or it might never finish.
+  void miss_message();
   /// As `catch_up`, but without going on from its place.
   void begin_again();
   /// Ends reading. Afterwards nothing is called.
@@ -73,6 +80,7 @@ class stream_reader final : public channel_events, public std::enable_shared_fro
   auto in_this_attempt(F then);
   void leave_channel();
   void consume(const table& from, std::uint16_t prefetch);
+  void on_started();
   void consume_from(std::int64_t place);
   void after_deliveries(std::function<void()> then);
   void find_end();
@@ -81,6 +89,7 @@ class stream_reader final : public channel_events, public std::enable_shared_fro
   void mark_if_silent();
   void take(const incoming& message, std::int64_t place);
   void reach_end();
+  void replace_quiet_channel(reactor::clock::duration quiet, std::chrono::milliseconds step);
   void watch();
   void find_replica();
   void close_own_link();
@@ -102,6 +111,8 @@ class stream_reader final : public channel_events, public std::enable_shared_fro
   std::shared_ptr<channel> channel_;
   std::uint64_t last_tag_ = 0;  // 0: the channel has delivered nothing
   bool ack_armed_ = false;
+  bool is_starting_ = false;  // the broker has not yet answered the channel's request to consume
+  int late_starts_ = 0;       // channels that did not start in time, since the reader was last current
 
   std::int64_t end_ = -1;    // the place to reach
   std::int64_t back_ = 0;    // with `has_enough`: reading began this many messages before the end

@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <utility>
 
+#include "transports/rabbitmq/streams/stream_reader.hpp"
+
 namespace leveret::core::rabbitmq {
 namespace {
 
@@ -87,7 +89,8 @@ void stream_writer::late(const std::shared_ptr<call>& c) {
   answer(*c,
          failure{errc::unknown_outcome, "cannot tell whether the stream \"" + stream_ + "\" has it, after " +
                                             std::to_string(kConfirmedIn.count()) + " s: " + why + "; try it again"});
-  if (link_.up() == nullptr || link_.blocked()) return;
+  if (link_.up() == nullptr || link_.blocked() || reactor::clock::now() < keeps_channel_until_) return;
+  keeps_channel_until_ = reactor::clock::now() + kChannelStart;
   leave_channel();
   pump();
 }

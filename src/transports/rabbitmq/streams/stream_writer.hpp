@@ -61,6 +61,7 @@ class stream_writer final : public channel_events, public std::enable_shared_fro
   std::size_t sent_ = 0;
   std::uint64_t first_tag_ = 1;
   reactor::clock::time_point last_confirmed_;
+  reactor::clock::time_point keeps_channel_until_;
 };
 
 }  // namespace leveret::core::rabbitmq
