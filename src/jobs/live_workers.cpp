@@ -20,9 +20,9 @@ void add_entry(live_worker& worker, std::string_view list, std::string_view entr
 
 }  // namespace
 
-std::vector<live_worker> live_workers(client& broker) {
+std::vector<live_worker> live_workers(client& broker, client::patience at_most) {
   std::vector<live_worker> workers;
-  for (const report& each : broker.known(kReportWorker, {})) {
+  for (const report& each : broker.known(kReportWorker, {}, at_most)) {
     live_worker worker;
     worker.reported = each.time;
     bool has_stopped = false;

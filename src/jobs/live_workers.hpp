@@ -33,6 +33,6 @@ struct live_worker {
 };
 
 /// The workers that have not stopped. Makes one call.
-[[nodiscard]] std::vector<live_worker> live_workers(client& broker);
+[[nodiscard]] std::vector<live_worker> live_workers(client& broker, client::patience at_most = {});
 
 }  // namespace leveret::core

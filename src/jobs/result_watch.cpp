@@ -19,6 +19,7 @@ namespace {
 constexpr std::chrono::milliseconds kLongestPause{30'000};
 constexpr std::chrono::milliseconds kTurn{100};
 constexpr int kSavedTurns = 20;
+constexpr std::chrono::seconds kExplainedIn{5};  // the caller's timeout has already passed
 
 /// Shares the look-ups of this process among its waits.
 bool take_process_turn(result_watch::clock::time_point now) {
@@ -137,7 +138,7 @@ std::string why_no_result(client& broker, const job_view& job, std::string task,
   if (queue.empty()) return where;
   const std::string of_queue = " of queue \"" + queue + "\"";
   try {
-    const std::vector<live_worker> workers = live_workers(broker);
+    const std::vector<live_worker> workers = live_workers(broker, kExplainedIn);
     if (is_unknown_task(workers, task, queue)) {
       return where + ": no worker" + of_queue + " knows the task \"" + task +
              "\"; start or update a worker that has it";
@@ -149,7 +150,7 @@ std::string why_no_result(client& broker, const job_view& job, std::string task,
                "; start one: leveret worker --ordered " + name;
       }
     }
-    const std::vector<queue_stats> stats = is_sender ? broker.glance(queue) : std::vector<queue_stats>();
+    const std::vector<queue_stats> stats = is_sender ? broker.glance(queue, kExplainedIn) : std::vector<queue_stats>();
     const std::optional<std::uint64_t> consumers = stats.empty() ? std::nullopt : stats.front().consumers;
     if (!consumers) return where;
     const std::string said = where + ": " + workers_take(*consumers) + " jobs" + of_queue;

@@ -80,6 +80,8 @@ class ordered_batch;
 class client {
  public:
   using clock = std::chrono::steady_clock;
+  /// How long a query waits before it throws broker_unavailable. Empty: until the transport gives up.
+  using patience = std::optional<std::chrono::seconds>;
 
   /// Opens the transport. Throws as open_transport does.
   explicit client(const std::string& url, client_options options = {});
@@ -137,7 +139,7 @@ class client {
   /// Asks the broker even if this client has declared the queue before.
   void declare(const std::string& queue);
   [[nodiscard]] std::vector<queue_stats> stats(const std::string& queue);
-  [[nodiscard]] std::vector<queue_stats> glance(const std::string& queue);
+  [[nodiscard]] std::vector<queue_stats> glance(const std::string& queue, patience at_most = {});
   [[nodiscard]] browse_page dead(const std::string& queue, const std::string& cursor, std::size_t limit);
   /// As dead_jobs::find_dead.
   [[nodiscard]] browse_page find_dead(const std::string& queue, const std::vector<std::string>& ids,
@@ -191,7 +193,7 @@ class client {
   /// known only for jobs that this client sent, as far as it has arrived.
   [[nodiscard]] std::string progress(const std::string& job_id);
   /// The reports of a kind. An empty `id` means all.
-  [[nodiscard]] std::vector<report> known(const std::string& kind, const std::string& id);
+  [[nodiscard]] std::vector<report> known(const std::string& kind, const std::string& id, patience at_most = {});
 
   // Gates: see gate_store.hpp. They throw the error in the transport's answer.
   /// Tries again until the deadline for publishing while the store is unavailable.

@@ -31,8 +31,9 @@ std::vector<queue_stats> client::stats(const std::string& queue) {
   return state_->wait_for<std::vector<queue_stats>>([&](transport& t, const auto& then) { t.stats(queue, then); });
 }
 
-std::vector<queue_stats> client::glance(const std::string& queue) {
-  return state_->wait_for<std::vector<queue_stats>>([&](transport& t, const auto& then) { t.glance(queue, then); });
+std::vector<queue_stats> client::glance(const std::string& queue, patience at_most) {
+  return state_->wait_for<std::vector<queue_stats>>([&](transport& t, const auto& then) { t.glance(queue, then); },
+                                                    at_most);
 }
 
 browse_page client::dead(const std::string& queue, const std::string& cursor, std::size_t limit) {
@@ -116,9 +117,9 @@ bool client::end_delay(const std::string& queue, const std::string& message_id) 
   });
 }
 
-std::vector<report> client::known(const std::string& kind, const std::string& id) {
+std::vector<report> client::known(const std::string& kind, const std::string& id, patience at_most) {
   return state_->wait_for<std::vector<report>>(
-      [&](transport& t, const auto& then) { t.control().known(kind, id, then); });
+      [&](transport& t, const auto& then) { t.control().known(kind, id, then); }, at_most);
 }
 
 void client::set_facts(std::vector<fact> changes) {

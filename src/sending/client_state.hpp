@@ -114,14 +114,17 @@ struct client::state final : message_publisher {
 
   /// As `ask`, and waits for the answer. `call` gets the transport and the callback. Throws the answer's failure.
   template <class T, class Call>
-  T wait_for(const Call& call) {
+  T wait_for(const Call& call, patience at_most = {}) {
     // Shared, because the callback may still be in `set_value` when this thread wakes.
     const auto answer = std::make_shared<std::promise<std::pair<T, maybe_failure>>>();
     const transport::reply<T> then = [answer](T value, maybe_failure why) {
       answer->set_value({std::move(value), std::move(why)});
     };
     ask([&](transport& t) { call(t, then); });
-    auto [value, why] = answer->get_future().get();
+    auto coming = answer->get_future();
+    if (at_most && coming.wait_for(*at_most) == std::future_status::timeout)
+      throw broker_unavailable("the broker did not answer within " + std::to_string(at_most->count()) + " s");
+    auto [value, why] = coming.get();
     if (why) throw_error(why->code, why->text);
     return std::move(value);
   }
