@@ -28,12 +28,11 @@ endforeach()
 if(CMAKE_CXX_COMPILER_ID MATCHES "Clang")
   set(LEVERET_FUZZ_OPTIONS -fsanitize=fuzzer,address,undefined -fno-sanitize-recover=all)
   file(GLOB_RECURSE LEVERET_FUZZED_SOURCES CONFIGURE_DEPENDS
-    src/base/linux/*.cpp src/codec/*.cpp src/gates/*.cpp src/message/*.cpp src/transports/sqlite/*.cpp)
+    src/base/*.cpp src/codec/*.cpp src/gates/*.cpp src/message/*.cpp src/transports/sqlite/*.cpp)
   list(APPEND LEVERET_FUZZED_SOURCES
     src/transports/rabbitmq/amqp/wire.cpp src/transports/replayed.cpp src/transports/cancelled.cpp
     src/transports/key_holders.cpp src/transports/stored_headers.cpp src/transports/postgresql/client/url.cpp
-    src/base/faults.cpp src/transports/stored_jobs.cpp src/settling/redelivery.cpp src/net/http_request.cpp
-    src/base/surroundings.cpp)
+    src/transports/stored_jobs.cpp src/settling/redelivery.cpp src/net/http_request.cpp)
   add_library(leveret_fuzzed STATIC EXCLUDE_FROM_ALL ${LEVERET_FUZZED_SOURCES})
   target_include_directories(leveret_fuzzed PUBLIC src include)
   target_link_libraries(leveret_fuzzed
