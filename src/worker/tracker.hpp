@@ -57,9 +57,7 @@ class tracker {
   [[nodiscard]] batch_collector& batches() noexcept { return batches_; }
   /// Some worker holds a rate.
   void hear_of_hold(const rate_hold& hold) { limited_.hear_of_hold(hold); }
-  void hear_of_cancellation(const std::string& job) {
-    if (first_delivery_) paused_cancellations_.hear_of(job);
-  }
+  void hear_of_cancellation(const cancelled_job& job) { paused_cancellations_.hear_of(job); }
   /// As job_control::has_steps. Call it before the job's work ends.
   void note_steps(const std::string& message_id, job_steps steps);
   /// Called on the loop when a burst's queues are empty and nothing runs. Then call stop().

@@ -118,7 +118,7 @@ struct worker::state {
     if (!jobs.cancelled.add(job.id, job.time, job.terminate)) return;
     if (job.terminate) handlers->cancel(terminated_id(job.id), jobs.cancelled.time_of(terminated_id(job.id)));
     handlers->cancel(job.id, jobs.cancelled.time_of(job.id));
-    decisions->hear_of_cancellation(job.id);
+    decisions->hear_of_cancellation(job);
     if (job.terminate && !handlers->kill_job(job.id)) tell_not_terminated(job.id);
   }
 

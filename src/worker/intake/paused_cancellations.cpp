@@ -15,16 +15,19 @@ namespace {
 
 /// Longer than a worker needs to learn of a pause.
 constexpr std::chrono::seconds kLookForReturnedJobs{1};
+/// A new worker hears of all stored cancellations. It leaves the jobs of older ones until their pause ends.
+constexpr std::chrono::milliseconds kRecentCancellation = std::chrono::hours(1);
 constexpr std::size_t kCancelledAtOnce = 200;
 
 std::string first_message_in(const std::string& job) { return job.substr(0, job.rfind('/')); }
 
 }  // namespace
 
-void paused_cancellations::hear_of(const std::string& job) {
+void paused_cancellations::hear_of(const cancelled_job& job) {
+  if (job.time < c_.events.wall() - kRecentCancellation.count()) return;
   // A later job may have a chosen id by now, and removing the message would release its key.
-  if (c_.broker.gates() == nullptr || !is_unique_id(first_message_in(job))) return;
-  jobs_.push_back(job);
+  if (c_.broker.gates() == nullptr || !is_unique_id(first_message_in(job.id))) return;
+  jobs_.push_back(job.id);
   if (!is_looking_) look_soon();
 }
 
@@ -36,6 +39,7 @@ void paused_cancellations::look_soon() {
 
 void paused_cancellations::look() {
   if (c_.stopping) return;
+  if (queues_.all().empty() && !c_.settings.queues.empty()) return look_soon();  // the worker is still starting
   const bool has_pause = std::any_of(queues_.all().begin(), queues_.all().end(),
                                      [this](const auto& queue) { return queues_.is_paused(*queue); });
   std::set<std::string> jobs;

@@ -1,5 +1,6 @@
 /// Ends cancelled jobs that have returned to a paused queue. Their canceller has left them to the worker that had them,
-/// and that worker has heard of it too late. Otherwise they would stay until the pause ends. Used on the loop only.
+/// and that worker has heard of it too late or was killed. Otherwise they would stay until the pause ends. Used on the
+/// loop only.
 #pragma once
 
 #include <cstddef>
@@ -19,7 +20,7 @@ class paused_cancellations {
   paused_cancellations(tracker_context& c, const consumed_queues& queues) : c_(c), queues_(queues) {}
 
   /// Looks for a cancelled job soon, if a queue is paused then.
-  void hear_of(const std::string& job);
+  void hear_of(const cancelled_job& job);
 
  private:
   void look_soon();

@@ -87,6 +87,19 @@ def test_a_worker_takes_cancelled_jobs_out_of_a_paused_queue_unless_they_must_un
     assert set(site.ran) == {1, "undone"}
 
 
+@on(*STORES)
+def test_a_new_worker_takes_cancelled_jobs_out_of_a_paused_queue(site, monkeypatch):
+    monkeypatch.setenv("LEVERET_SIGNING_KEYS", "a:" + 32 * "s")  # so `site` leaves them, as it does those of a worker
+    with leveret.App(site.url) as app:
+        plain = app.task(name="plain", queue=site.queue)(lambda: None)
+        jobs = plain.options(delay=3600).send_many([()] * 2)
+        app.pause(site.queue)
+        site.client.cancel([jobs[0].id])
+        assert site.client.stats(site.queue)[0]["delayed_jobs"] == 2
+        with app.worker():
+            until(lambda: site.client.stats(site.queue)[0]["delayed_jobs"] == 1, "the cancelled job is gone")
+
+
 def catching_campaigns(site):
     """Return a task whose three children wait for two permits, which they keep for an hour."""
 
