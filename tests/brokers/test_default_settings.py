@@ -76,6 +76,7 @@ def test_jobs_and_schedules_go_on_when_the_cluster_has_dropped_a_frozen_server(c
             print(f"\njobs run after {time.time() - began:.0f} s")
             until(lambda: has_ticked(tmp_path, began + 2), "the schedule runs again")
             print(f"the schedule runs after {time.time() - began:.0f} s")
+            until(lambda: cluster.running_for(cluster.others(frozen)[0]) == 2, "the cluster has dropped the server")
             began, job = time.time(), app.send_task("write", [os.devnull, 8], queue="other")
             with Worker("tasks:app", "--queue", "other", "--url", url, cwd=tmp_path):
                 assert job.result(2 * PATIENCE) == 8

@@ -64,9 +64,13 @@ class RabbitCluster:
         """Return whether the nodes keep their definitions in Khepri, the default from RabbitMQ 4.2 on."""
         return self.nodes[0].ctl("eval", "catch rabbit_khepri:is_enabled().").strip() == "true"
 
+    def running_for(self, node: RabbitNode) -> int:
+        """Return how many nodes this one sees running."""
+        return int(node.ctl("eval", "length(rabbit_nodes:all_running())."))
+
     def is_whole(self) -> bool:
         """Return whether each node sees all three running."""
-        return all(node.ctl("eval", "length(rabbit_nodes:all_running()).").strip() == "3" for node in self.nodes)
+        return all(self.running_for(node) == 3 for node in self.nodes)
 
     def leader_of(self, queue: str, asked: RabbitNode | None = None) -> RabbitNode:
         """Return the leader of a quorum queue in vhost /, as seen by the node `asked` (default: the first node)."""

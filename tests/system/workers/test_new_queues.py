@@ -84,6 +84,37 @@ def test_a_creation_that_never_ends_only_delays_other_programs(url):
         assert channel.queue_declare("mail", passive=True).method.message_count == 1
 
 
+@contextmanager
+def silent_queue(node, url, name):
+    """A classic queue that answers nothing, like one on a silent server of a cluster."""
+    with pika.BlockingConnection(pika.URLParameters(url)) as other:
+        channel = other.channel()
+        channel.queue_declare(name, durable=True, arguments={"x-queue-type": "classic", "x-expires": 5000})
+        channel.basic_consume(name, lambda *_: None)  # so it does not expire
+        found = f'rabbit_amqqueue:lookup(rabbit_misc:r(<<"{url.rpartition("/")[2]}">>, queue, <<"{name}">>))'
+        process = f"amqqueue:get_pid(element(2, {found}))"
+        node.ctl("eval", f"sys:suspend({process})")
+        try:
+            yield
+        finally:
+            node.ctl("eval", f"sys:resume({process})")
+
+
+@pytest.mark.nightly("waits for ten seconds")
+def test_queues_are_created_while_the_count_of_creations_is_silent(node, url, tmp_path):
+    with silent_queue(node, url, CREATING), leveret.App(url) as app:
+        app.send_task("double", (21,), queue="mail", ignore_result=True)
+    assert Broker(url, "mail", tmp_path).stats()["ready"] == 1
+
+
+@pytest.mark.nightly("waits for fifteen seconds")
+def test_dead_jobs_are_listed_while_their_lock_is_silent(node, url, tmp_path):
+    with working(url, "mail"), leveret.App(url) as sender, pytest.raises(leveret.JobDead):
+        sender.send_task("double", ("no number",), queue="mail").result(PATIENCE)
+    with silent_queue(node, url, "leveret.lock.mail"):
+        assert len(Broker(url, "mail", tmp_path).dead()) == 1
+
+
 @pytest.mark.parametrize("denied", ["configure", "read"])
 def test_queues_are_created_without_a_permission_for_the_count_of_creations(node, denied):
     url = node.add_vhost(f"without-{denied}")

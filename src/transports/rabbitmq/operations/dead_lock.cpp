@@ -12,6 +12,8 @@ namespace leveret::core::rabbitmq {
 namespace {
 
 constexpr const char* kTag = "lock";
+/// The declaration of a lock hangs for as long as its server is silent.
+constexpr std::chrono::seconds kLockAnswersIn{15};
 
 // It is random, so that two programs that subscribed at the same time do not meet again.
 std::chrono::milliseconds pause() { return std::chrono::milliseconds(5 + system_random()() % 45); }
@@ -23,13 +25,23 @@ class operation::locking final : public std::enable_shared_from_this<locking> {
   locking(std::shared_ptr<operation> op, std::string name, std::function<void()> then)
       : op_(std::move(op)), name_(std::move(name)), then_(std::move(then)) {}
 
+  void start() {
+    op_->later(kLockAnswersIn, [weak = weak_from_this()](operation& op) {
+      const auto self = weak.lock();
+      if (!self || self->has_answer_) return;
+      op.lock_->close();
+      self->go_on();
+    });
+    look();
+  }
+
+ private:
   void look() {
     declaration d = declaration::lock(name_);
     call(AMQP_QUEUE_DECLARE_METHOD, d.method(),
          [this](const call_result& r) { counts_of(r).consumers == 0 ? subscribe() : look_later(); });
   }
 
- private:
   void subscribe() {
     amqp_basic_consume_t consume{};
     consume.queue = as_bytes(name_);
@@ -62,6 +74,7 @@ class operation::locking final : public std::enable_shared_from_this<locking> {
   // keep an operator from the dead jobs.
   void call(amqp_method_number_t id, void* method, step next) {
     op_->call_on(op_->lock_, id, method, [self = shared_from_this(), next = std::move(next)](const call_result& r) {
+      self->has_answer_ = true;
       r.done() ? next(r) : self->go_on();
     });
   }
@@ -69,11 +82,12 @@ class operation::locking final : public std::enable_shared_from_this<locking> {
   const std::shared_ptr<operation> op_;
   const std::string name_;
   const std::function<void()> then_;
+  bool has_answer_ = false;
 };
 
 void operation::lock_dead(const std::string& dead, std::function<void()> then) {
   lock_ = open_channel();
-  std::make_shared<locking>(shared_from_this(), lock_queue(dead), std::move(then))->look();
+  std::make_shared<locking>(shared_from_this(), lock_queue(dead), std::move(then))->start();
 }
 
 void operation::count_dead_alone(const std::string& dead, const on_counts& then) {

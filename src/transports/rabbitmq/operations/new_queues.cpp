@@ -3,7 +3,8 @@
 // and jobs of other queues run again.
 //
 // So a channel consumes the empty queue kCreating while it creates a queue, and programs wait until that has no
-// consumer. If the broker refuses kCreating, they go on without it.
+// consumer. If the broker refuses kCreating, they go on without it. They also do if it does not answer: each
+// declaration of a classic queue hangs for as long as its server is silent.
 #include <algorithm>
 #include <utility>
 
@@ -29,8 +30,22 @@ void look_for_creations(operation& op, std::chrono::milliseconds wait, const std
 
 }  // namespace
 
+void operation::create(const std::function<void(step)>& declare_new, const step& then) {
+  // It lives only until the broker has answered.
+  const auto create_unannounced = std::make_shared<std::function<void()>>([this, declare_new, then] {
+    fresh_channel();
+    declare_new(then);
+  });
+  later(kCreationPatience, [weak = std::weak_ptr(create_unannounced)](operation&) {
+    if (const auto unanswered = weak.lock()) (*unanswered)();
+  });
+  declare(declaration::lock(kCreating), [this, create_unannounced, declare_new, then](const call_result& r) {
+    r.done() ? create_announced(declare_new, then) : (*create_unannounced)();
+  });
+}
+
 // All four methods leave together, so a program that hangs in between holds up no other.
-void operation::create(const std::function<void(step)>& declare, const step& then) {
+void operation::create_announced(const std::function<void(step)>& declare, const step& then) {
   if (ended_ || !channel_) return;
   const std::shared_ptr<channel> on = channel_;
   declaration d = declaration::lock(kCreating);

@@ -46,9 +46,9 @@ class operation final : public std::enable_shared_from_this<operation> {
   void lock_dead(const std::string& dead, std::function<void()> then);
   /// As `count`, for a dead queue. If the queue has messages, the operation takes its lock first.
   void count_dead_alone(const std::string& dead, const on_counts& then);
-  /// Calls `declare`, which must send one declaration, so that other programs can wait for its end. It may be called
-  /// twice. See new_queues.cpp.
-  void create(const std::function<void(step)>& declare, const step& then);
+  /// Calls `declare_new`, which must send one declaration, so that other programs can wait for its end. It may be
+  /// called twice. See new_queues.cpp.
+  void create(const std::function<void(step)>& declare_new, const step& then);
   /// Waits until the queues that programs are creating run. Then ends the operation, and calls `then`.
   void finish_after_creations(std::function<void()> then);
   void ack(std::uint64_t tag, bool multiple) {
@@ -77,6 +77,7 @@ class operation final : public std::enable_shared_from_this<operation> {
  private:
   friend class operations;
   class locking;
+  void create_announced(const std::function<void(step)>& declare, const step& then);
   void call_on(const std::shared_ptr<channel>& on, amqp_method_number_t id, void* method, step then);
   /// Returns null without a connection, or if the operation fails because no channel is free.
   [[nodiscard]] std::shared_ptr<channel> open_channel(std::weak_ptr<channel_events> events = {});
