@@ -33,6 +33,7 @@ class requests final : public activity {
   void share(std::string doing, transport::reply<T> then, std::function<statement(session&)> first,
              std::function<std::optional<T>(session&, const rows*)> step) {
     loop& events = driver_.events();
+    // NOLINTNEXTLINE(clang-analyzer-cplusplus.NewDeleteLeaks): it loses track of a function that a lambda owns
     auto run = [&events, then, step = std::move(step)](session& db, const rows* answer) {
       std::optional<T> found = step(db, answer);
       if (!found) return false;
