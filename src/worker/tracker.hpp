@@ -47,7 +47,9 @@ class tracker {
   /// The grace period is over: running lines return to the queue too. The outcomes of their handlers are dropped.
   void abandon();
   /// Takes nothing from these queues, and returns what has not started, until a call does not name them any more.
-  void set_paused(std::set<std::string> queues) { queues_.set_paused(std::move(queues)); }
+  void set_paused(std::set<std::string> queues) {
+    if (queues_.set_paused(std::move(queues))) paused_cancellations_.hear_of_pause();
+  }
   void set_yielded(const std::set<std::string>& queues) { queues_.set_yielded(queues); }
   /// These queues exist for jobs of high or low priority, or with permits. Consumes those that belong to this worker's
   /// queues.

@@ -320,15 +320,17 @@ bool consumed_queues::is_paused(const consumed_queue& queue) const {
   return paused_.count(known_name(queue.head().name)) != 0;
 }
 
-void consumed_queues::set_paused(std::set<std::string> queues) {
+bool consumed_queues::set_paused(std::set<std::string> queues) {
   const std::set<std::string> before = std::exchange(paused_, std::move(queues));
-  if (c_.stopping) return;
+  if (c_.stopping) return false;
+  bool has_new_pause = false;
   std::set<std::string> ours;
   for (const std::string& queue : c_.settings.queues) ours.insert(known_name(queue));
   for (const std::string& queue : ours) {
     const bool paused = paused_.count(queue) != 0;
     if (paused == (before.count(queue) != 0)) continue;
     if (paused) {
+      has_new_pause = true;
       c_.log.log(LEVERET_INFO, "queue_paused", {},
                  "\"" + queue + "\" is paused" + (c_.settings.burst ? ": this burst leaves its jobs there" : ""));
     } else {
@@ -336,6 +338,7 @@ void consumed_queues::set_paused(std::set<std::string> queues) {
     }
   }
   if (!starting_ && !queues_.empty()) follow_pauses();  // otherwise `start` does it at its end
+  return has_new_pause;
 }
 
 bool consumed_queues::is_yielded(const consumed_queue& queue) const {

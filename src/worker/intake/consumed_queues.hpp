@@ -30,8 +30,9 @@ class consumed_queues {
   void start(std::function<void(maybe_failure)> ready);
   /// Unsubscribes from all queues.
   void stop();
-  /// Takes nothing from these queues, until a call does not name them any more.
-  void set_paused(std::set<std::string> queues);
+  /// Takes nothing from these queues, until a call does not name them any more. Returns whether a pause of one of the
+  /// worker's queues has begun.
+  bool set_paused(std::set<std::string> queues);
   /// The same for the queues of store_watch.hpp.
   void set_yielded(const std::set<std::string>& queues);
   /// Treats all other queues as paused. Null ends that.

@@ -15,7 +15,7 @@ namespace {
 
 /// Longer than a worker needs to learn of a pause.
 constexpr std::chrono::seconds kLookForReturnedJobs{1};
-/// A new worker hears of all stored cancellations. It leaves the jobs of older ones until their pause ends.
+/// The jobs of older cancellations stay until their pause ends. A worker may know millions of those.
 constexpr std::chrono::milliseconds kRecentCancellation = std::chrono::hours(1);
 constexpr std::size_t kCancelledAtOnce = 200;
 
@@ -23,10 +23,26 @@ std::string first_message_in(const std::string& job) { return job.substr(0, job.
 
 }  // namespace
 
+bool paused_cancellations::is_recent(const cancelled_job& job) const {
+  return job.time >= c_.events.wall() - kRecentCancellation.count();
+}
+
+void paused_cancellations::forget_old() {
+  while (!recent_.empty() && !is_recent(recent_.front())) recent_.pop_front();
+}
+
+void paused_cancellations::hear_of_pause() {
+  forget_old();
+  for (const cancelled_job& job : recent_) jobs_.push_back(job.id);
+  if (!is_looking_) look_soon();
+}
+
 void paused_cancellations::hear_of(const cancelled_job& job) {
-  if (job.time < c_.events.wall() - kRecentCancellation.count()) return;
+  if (!is_recent(job)) return;
   // A later job may have a chosen id by now, and removing the message would release its key.
   if (c_.broker.gates() == nullptr || !is_unique_id(first_message_in(job.id))) return;
+  forget_old();
+  recent_.push_back(job);
   jobs_.push_back(job.id);
   if (!is_looking_) look_soon();
 }

@@ -21,8 +21,12 @@ class paused_cancellations {
 
   /// Looks for a cancelled job soon, if a queue is paused then.
   void hear_of(const cancelled_job& job);
+  /// Looks again for the jobs of recent cancellations, which may have returned since.
+  void hear_of_pause();
 
  private:
+  [[nodiscard]] bool is_recent(const cancelled_job& job) const;
+  void forget_old();
   void look_soon();
   void look();
   void take_out(const found_messages& found);
@@ -32,6 +36,7 @@ class paused_cancellations {
 
   tracker_context& c_;
   const consumed_queues& queues_;
+  std::deque<cancelled_job> recent_;
   std::deque<std::string> jobs_;
   std::size_t due_ = 0;  // of `jobs_`, for the current look
   bool is_looking_ = false;
