@@ -22,7 +22,7 @@ from faults.application import note_sending, task_name, with_load
 from faults.asking import WAYS, answers
 from faults.deploy_rules import RULE, WORDS
 from faults.ledger import Entry, ledger_of
-from faults.limits import has_cost
+from faults.limits import LIMITS, has_cost
 from faults.lives import FINISHED, Story
 from faults.plan import LOOK_ALIKES, NATIVE_QUEUE, NEXT_WEEK, QUEUES, make_plan
 from faults.rules import COUNTED, RULES, Breach, Verdict, check_rest, judge
@@ -324,11 +324,11 @@ class Day(ABC):
 
     def _permits(self) -> list[tuple[int, int]]:
         """Count the running and parked jobs of each key. An idle key may be listed only for a number that was set."""
-        numbered = {(each.limit, each.key) for each in self.story().others["set"]}
+        numbered = {(LIMITS[each.limit].name, LIMITS[each.limit].per, each.key) for each in self.story().others["set"]}
         return [
             (each.running, each.waiting)
             for each in (self.app.limits() if "sql" in self.plan.has else ())
-            if each.running or each.waiting or (each.name, each.key) not in numbered
+            if each.running or each.waiting or (each.name, each.per, each.key) not in numbered
         ]
 
     def note_all(self, entries: Iterable[Entry]) -> None:

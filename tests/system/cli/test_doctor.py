@@ -61,8 +61,9 @@ def test_setup_makes_policies_that_apply_where_the_server_has_one_for_all_queues
         assert f"all: {harm}" in text
     assert "leveret setup --queue mail creates policies that apply" in text
     leveret("setup", url, "--queue", "mail", "--yes", *words)
-    queues = dict(line.split() for line in node.ctl("list_queues", "-s", "-p", "hosted", "name", "policy").splitlines())
-    assert queues.pop("leveret.creating", "leveret") == "leveret"  # it may have expired
+    lines = node.ctl("list_queues", "-s", "-p", "hosted", "name", "policy").splitlines()
+    queues = {name: policy for name, _, policy in (line.partition("\t") for line in lines)}
+    assert queues.pop("leveret.creating", "") in {"leveret", ""}  # it may expire before or during the listing
     assert queues == dict.fromkeys(("mail", "mail.dead", "mail.suspects"), "leveret.mail") | {
         "leveret.facts": "leveret"
     }
