@@ -25,8 +25,12 @@ class usable_rests {
       : table_(t.rows.permits), g_(g), most_(most), now_(t.now) {
     if (g.held >= most || surplus() <= 0) return;
     std::vector<permit_row> over;
+    permit_row partly_surplus;
     table_.each_rest(g, {}, [&](const permit_row& rest) {
-      if (rest.count > surplus()) return false;
+      if (rest.count > surplus()) {
+        partly_surplus = rest;
+        return false;
+      }
       passed_ = rest;
       if (rest.rests_until <= now_) {
         over.push_back(rest);
@@ -37,6 +41,7 @@ class usable_rests {
       return true;
     });
     for (const permit_row& rest : over) table_.drop(g, rest);
+    if (partly_surplus.rests_until > now_ && surplus() > 0) split_off_surplus(partly_surplus);
   }
 
   /// Takes what the gate lacks, now that it counts another message as a holder. Returns when the last rest ends.
@@ -56,6 +61,13 @@ class usable_rests {
 
  private:
   [[nodiscard]] std::int64_t surplus() const { return g_.held + g_.resting - ignored_ - most_; }
+  /// Otherwise a message would take more permits than it returns, and a number that is raised again would be exceeded.
+  void split_off_surplus(const permit_row& rest) {
+    table_.resize_rest(g_, rest, surplus());
+    table_.add(g_, {0, rest.count - surplus(), rest.rests_until});
+    passed_ = rest;
+    ignored_ += surplus();
+  }
   permit_row next() {
     permit_row first;
     table_.each_rest(g_, passed_, [&first](const permit_row& rest) {

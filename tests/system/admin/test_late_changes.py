@@ -100,6 +100,27 @@ def test_a_new_worker_takes_cancelled_jobs_out_of_a_paused_queue(site, monkeypat
             until(lambda: site.client.stats(site.queue)[0]["delayed_jobs"] == 1, "the cancelled job is gone")
 
 
+@on(*STORES)
+def test_a_worker_takes_out_cancelled_jobs_when_their_queue_is_paused_later(site, monkeypatch):
+    def delayed_jobs(queue):
+        return site.client.stats(queue)[0]["delayed_jobs"]
+
+    monkeypatch.setenv("LEVERET_SIGNING_KEYS", "a:" + 32 * "s")  # so `site` leaves them, as it does those of a worker
+    with leveret.App(site.url) as app:
+        later, first = queues = site.queue, f"{site.queue}-first"
+        jobs = [
+            app.task(name=queue, queue=queue)(lambda: None).options(delay=3600).send_many([()] * 2)[0]
+            for queue in queues
+        ]
+        app.pause(first)
+        site.client.cancel([job.id for job in jobs])
+        with app.worker():
+            until(lambda: delayed_jobs(first) == 1, "the worker has looked for both jobs")
+            assert delayed_jobs(later) == 2
+            app.pause(later)
+            until(lambda: delayed_jobs(later) == 1, "it has looked again")
+
+
 def catching_campaigns(site):
     """Return a task whose three children wait for two permits, which they keep for an hour."""
 
@@ -163,6 +184,22 @@ def test_a_quota_that_a_deployment_raises_applies_to_the_jobs_that_wait(site, pl
                     app.set_limit(site.id, number)
             app.worker().run_until_idle(PATIENCE)
         assert sorted(site.ran) == sorted((number or quota) * [*range(keys)])
+
+
+@on(*STORES)
+def test_a_quota_that_is_lowered_and_raised_again_keeps_what_was_used(site):
+    @site.app.task(name="ask", queue=site.queue, limit=at_most(9, per=3600, cost="tokens", name=site.id))
+    def ask(tokens: int) -> None:
+        site.ran.append(tokens)
+
+    ask.send(6)
+    work(site)
+    site.app.set_limit(site.id, 2)
+    ask.send_many([(1,)] * 9)
+    work(site)
+    site.app.reset_limit(site.id)
+    work(site)
+    assert site.ran == [6, 1, 1, 1]
 
 
 def test_tell_fails_with_a_refused_password_but_the_result_of_a_step_waits(postgres):

@@ -42,6 +42,10 @@ constexpr migration kMigrations[] = {
         "vouching",
 #include "transports/postgresql/sql/migrations/005_vouching.sql"
     },
+    {
+        "split rests",
+#include "transports/postgresql/sql/migrations/006_split_rests.sql"
+    },
 };
 constexpr const char* kSqlFiles[] = {
 #include "transports/postgresql/sql/waking.sql"

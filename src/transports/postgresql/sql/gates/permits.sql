@@ -50,6 +50,7 @@ DECLARE
   ignored bigint := 0;
   passed_until bigint := g.first_rest;
   passed_n bigint := 0;
+  surplus bigint;  -- those that are not yet in `ignored`
   wanted bigint;
   taken bigint;
   m record;
@@ -65,7 +66,14 @@ BEGIN
   END IF;
   IF g.waiting > 0 AND g.held < allowed AND g.held + g.resting > allowed THEN
     FOR r IN SELECT ctid, until, n, cost FROM rest WHERE gate = g.name AND until >= g.first_rest ORDER BY until, n LOOP
-      EXIT WHEN r.cost > g.held + g.resting - ignored - allowed;
+      surplus := g.held + g.resting - ignored - allowed;
+      IF r.cost > surplus THEN
+        EXIT WHEN surplus = 0 OR r.until <= now;
+        -- Split the row, or a message would take more permits than it returns.
+        UPDATE rest SET cost = surplus WHERE ctid = r.ctid;
+        INSERT INTO rest (until, gate, cost) VALUES (r.until, g.name, r.cost - surplus);
+        r.cost := surplus;
+      END IF;
       passed_until := r.until;
       passed_n := r.n;
       IF r.until <= now THEN

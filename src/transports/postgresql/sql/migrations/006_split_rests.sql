@@ -1,0 +1,3 @@
+R"sql(
+-- Only functions have changed.
+-- )sql"
