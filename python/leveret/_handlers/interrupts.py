@@ -33,7 +33,7 @@ options = {"interrupts": "catchable"}
 _MOST_PATIENCE = 10.0
 _OVERDUE = 10.0
 """Seconds after its soft limit at which a job that still runs is logged."""
-_FIRST = ordinary(SoftTimeLimit)
+_FIRST: type[SoftTimeLimit] = ordinary(SoftTimeLimit)
 _get_ident = original("get_ident")
 
 
@@ -189,6 +189,15 @@ def _is_ending(thread: int, kind: type[BaseException]) -> bool:
 _watch = _Watch()
 
 
+def _soft_limit_of(error: TimeoutError) -> BaseException:
+    """Return the error for a cancelled handler, with the frames that the cancellation has passed through.
+
+    In a variable of the handler's caller, these frames would keep the handler's variables in a circle.
+    """
+    frames = (error.__context__ or error).__traceback__
+    return _FIRST().with_traceback(frames and frames.tb_next)
+
+
 def limited(
     function: Callable[..., Any], seconds: float, once: type[SoftTimeLimit] | None = None
 ) -> Callable[..., Any]:
@@ -214,10 +223,7 @@ def limited(
             except TimeoutError as error:
                 if not timeout.expired():
                     raise
-                # The cancellation has passed through the handler's frames.
-                frames = (error.__context__ or error).__traceback__
-                frames = frames and frames.tb_next  # with this frame, they would keep its variables in a circle
-                raise _FIRST().with_traceback(frames) from None
+                raise _soft_limit_of(error) from None
             finally:
                 _watch.leave(entry)
 
