@@ -30,7 +30,8 @@ DIFFERENTIAL = "differential"
 
 def run(*command: str | Path) -> bool:
     """Run a command in the checkout, without capturing its output."""
-    return subprocess.run(command, check=False, cwd=ROOT).returncode == 0
+    environment = {"CXX": "g++", **os.environ}  # as in the package's build, so that ccache has the core
+    return subprocess.run(command, check=False, cwd=ROOT, env=environment).returncode == 0
 
 
 def built(folder: Path, targets: list[str], *options: str) -> bool:
