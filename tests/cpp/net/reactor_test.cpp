@@ -86,7 +86,8 @@ TEST(reactor, a_timer_and_what_a_round_left_to_do_end_a_pause) {
   r.post([&] {
     began.set_value(reactor::clock::now());
     r.moderate(std::chrono::minutes(1));
-    r.after(milliseconds(20), [&] { timer.set_value(reactor::clock::now()); });
+    // After this round's timers: if the thread is delayed, the timer must not run before the pause begins.
+    r.at_round_end([&] { r.after(milliseconds(20), [&] { timer.set_value(reactor::clock::now()); }); });
   });
   EXPECT_GE(get(timer.get_future()) - get(began.get_future()), milliseconds(20));
   r.post([&] {
