@@ -53,7 +53,7 @@ MUTANTS = (
         "dropped when it crashed",
         "src/worker/tracker.cpp",
         "settler_.move_on(queue, d, plan_move(d, suspects, singles, c_.events.wall(), c_.random, c_.returner));",
-        "drop_copy(queue, d);",
+        "drop_copy(queue, d, {});",
         "simulation_test",
     ),
     Mutant(
