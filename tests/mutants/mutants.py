@@ -480,6 +480,7 @@ MUTANTS = (
         "s.ready_jobs = static_cast<std::uint64_t>(r.count(3));",
         "s.ready_jobs = s.ready;",
         rule=6,
+        action="look",
     ),
     RuleMutant(
         "rule 7: a told value does not wake its job",
