@@ -1,5 +1,6 @@
 // The part of system.hpp that reads the stack of a thread in a signal handler.
 #include <link.h>
+#include <sys/auxv.h>
 #include <ucontext.h>
 #include <unwind.h>
 
@@ -59,7 +60,10 @@ code_location locate_code(std::uintptr_t address) noexcept {
     for (std::size_t i = 0; i < object->dlpi_phnum; ++i) {
       const auto& segment = object->dlpi_phdr[i];
       if (segment.p_type != PT_LOAD || wanted.offset - object->dlpi_addr - segment.p_vaddr >= segment.p_memsz) continue;
-      wanted = {*object->dlpi_name != '\0' ? object->dlpi_name : kOwnProgram, wanted.offset - object->dlpi_addr};
+      // musl names the program by its path, where a deployment may have removed or replaced the file.
+      const bool is_program =
+          *object->dlpi_name == '\0' || reinterpret_cast<std::uintptr_t>(object->dlpi_phdr) == getauxval(AT_PHDR);
+      wanted = {is_program ? kOwnProgram : object->dlpi_name, wanted.offset - object->dlpi_addr};
       return 1;
     }
     return 0;
