@@ -40,6 +40,7 @@ class AmqpProxy:
         self._port = node.port
         self._on_frame = on_frame
         self._server = socket.create_server(("127.0.0.1", 0))
+        self._acceptor = threading.Thread(target=self._accept, daemon=True)
         self._sockets: list[socket.socket] = []
         self._held: dict[tuple[socket.socket, int, int], bytes] = {}
         self.frames = 0
@@ -49,11 +50,12 @@ class AmqpProxy:
         self.url = f"amqp://guest:guest@127.0.0.1:{self._server.getsockname()[1]}/"
 
     def __enter__(self) -> Self:
-        threading.Thread(target=self._accept, daemon=True).start()
+        self._acceptor.start()
         return self
 
     def __exit__(self, *_: object) -> None:
         _end(self._server)
+        self._acceptor.join()  # it may be adding the sockets of a last connection
         self.cut()
         for each in (self._server, *self._sockets):
             each.close()
