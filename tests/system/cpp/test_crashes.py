@@ -1,6 +1,7 @@
 """A crash says where it happened, and the application's own handlers of its signal go on working."""
 
 import os
+import platform
 import re
 import subprocess
 
@@ -14,6 +15,8 @@ pytestmark = [
     pytest.mark.parametrize("broker", ["sqlite"], indirect=True),
 ]
 TITLE = "\n\nStack (most recent call last):\n"
+UNWINDS_LIBC = platform.libc_ver()[0] == "glibc"
+"""musl has no unwind tables, so a stack ends at its first frame in musl."""
 TASKS = """
 import ctypes, faulthandler, os, leveret
 app = leveret.App()
@@ -45,8 +48,9 @@ def test_the_dead_job_and_the_log_name_the_function_that_crashed(service, plugin
         assert re.search(r"::read_pixel\(\) in service(\.so)?\+0x\w+$", frames[-1])
         worker.wait_log(frames[-1])
         assert "read_pixel()" in stack(service.death("crash", "thread"))[-1]
-        for how in "call_nothing", "free_twice", "smash_stack":
+        for how in "call_nothing", "smash_stack":
             assert f"::{how}()" in service.death("crash", how).error
+        assert ("::free_twice()" if UNWINDS_LIBC else "ld-musl") in service.death("crash", "free_twice").error
         assert ["::recurse()" in frame for frame in stack(service.death("crash", "recurse"))] == [True] * 32
     assert all(TITLE in dead["error"] for dead in service.broker.dead())
 
@@ -57,7 +61,8 @@ def test_an_earlier_handler_recovers_or_reports_and_only_the_crash_counts(servic
         healthy = {file: service.send("recover", file == "jumped", file) for file in ("returned", "jumped")}
         for file in healthy:
             service.wait_event(f"waits for {file} in 0")
-        assert "read_pixel()" in stack(service.death("crash", ""))[-1]
+        innermost = "ld-musl" if reporter == "aborts" and not UNWINDS_LIBC else "read_pixel()"
+        assert innermost in stack(service.death("crash", ""))[-1]
         worker.wait_log("this counts against 1 of the 3 jobs")
         for file, job in healthy.items():
             (service.folder / file).touch()
@@ -73,7 +78,7 @@ def test_a_crash_in_python_has_its_frames_with_and_without_faulthandler(service,
     with Worker("tasks:app", "--url", service.broker.url, "--queue", "jobs", *words, cwd=service.folder) as worker:
         frames = stack(service.death("plain", 0))
         assert re.findall(r", line \d+, in (\w+)", "\n".join(frames)) == ["plain", "read_pixel", "string_at"]
-        assert any("_ctypes" in frame or "ffi" in frame for frame in frames)
+        assert re.search("_ctypes|ffi" if UNWINDS_LIBC else "strlen in ld-musl", "\n".join(frames))
         worker.wait_log(", in read_pixel")
         assert ", in coroutine\n" in service.death("coroutine", 0).error
         deep = service.death("plain", 500).error
