@@ -99,13 +99,23 @@ class Broker:
         found: list[dict[str, Any]] = json.loads(answer.stdout)["queues"]
         return found[0]
 
-    def wait_returned(self, *queues: str) -> None:
+    def consumers(self, queue: str) -> int:
+        """Return the number of consumers of a queue. A queue that does not exist has none."""
+        command: list[str | Path] = [LEVERET, "queues", queue, "--url", self.url, "--json"]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE * 4, check=False)
+        if f'there is no queue "{queue}"' in done.stderr:
+            return 0
+        assert done.returncode == 0, done.stderr
+        return int(json.loads(done.stdout)["queues"][0]["consumers"])
+
+    def wait_returned(self) -> None:
         """Wait until the broker counts no consumers. By then the last worker's messages are back in the queues.
 
-        A burst worker that starts earlier may find its queues empty and exit.
+        A burst worker that starts earlier may find its queues empty and exit. The queue of suspects may be missing:
+        a worker starts jobs while it creates that queue, so it can crash before.
         """
-        names = queues or (self.queue,)
-        until(lambda: all(self.stats(name)["consumers"] == 0 for name in names), f"no worker of {names} is left")
+        names = (self.queue, f"{self.queue}.suspects")
+        until(lambda: not any(map(self.consumers, names)), f"no worker of {names} is left")
 
     def send(self, *jobs: dict[str, Any]) -> None:
         """Publish jobs by the command line; `retry_count` is filled in."""

@@ -211,10 +211,8 @@ def test_a_crashing_job_costs_itself_alone(broker: Broker, effects: Path) -> Non
     jobs.insert(7, {"task": "crash", "args": [path, 1000]})
     broker.send(*jobs)
     crashes = 0
-    # On PostgreSQL a worker may crash before it has created the quarantine queue, and it leaves all queues at once.
-    suspects = [] if broker.url.startswith("postgresql") else [f"{broker.queue}.suspects"]
     while True:
-        broker.wait_returned(broker.queue, *(suspects if crashes else []))
+        broker.wait_returned()
         words = ["--url", broker.url, "--queue", broker.queue, "--threads", "1", "--burst", "--pool", "threads"]
         with Worker(effects, *words, banner=False) as worker:  # it may crash before it can say anything
             if worker.process.wait() == 0:
