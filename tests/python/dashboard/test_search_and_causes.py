@@ -8,6 +8,7 @@ import leveret.dashboard
 import pytest
 from leveret.dashboard.redaction import Hiding
 from support.dashboard_requests import ask
+from support.processes import PATIENCE
 
 TRACE = "0af7651916cd43dd8448eb211c80319c"
 
@@ -34,7 +35,7 @@ def site(app, tmp_path):
     made = []
 
     def make(**settings):
-        app.worker().run_until_idle(60)
+        app.worker().run_until_idle(PATIENCE)
         made.append(leveret.dashboard.site(app, history=tmp_path / f"history{len(made)}.db", **settings))
         return made[-1]
 
