@@ -106,6 +106,7 @@ void connection::lose() const {
 
 rows connection::query(const std::string& sql, const std::vector<argument>& arguments, const std::string& name) {
   const bool may_leave = std::exchange(may_leave_, false);
+  const std::chrono::milliseconds longer = std::exchange(longer_, {});
   std::vector<std::string_view> values;
   values.reserve(arguments.size());
   for (const argument& each : arguments) {
@@ -120,6 +121,7 @@ rows connection::query(const std::string& sql, const std::vector<argument>& argu
       return read_pipeline(names).front().get().value_or(rows());
     };
   }
+  if (longer.count() > 0) patient_until_ = std::chrono::steady_clock::now() + patience_.silence + longer;
   if (may_leave) {
     flush(true);
     while (pq().is_busy(conn_) != 0) await(POLLIN, true);
@@ -131,10 +133,14 @@ rows connection::query_text(const std::string& sql, const std::vector<std::strin
   return answer(send(sql, {arguments.begin(), arguments.end()}, 0));
 }
 
-rows connection::script(const std::string& sql) { return answer(pq().send_query(conn_, sql.c_str())); }
+rows connection::script(const std::string& sql) {
+  patient_until_ = {};
+  return answer(pq().send_query(conn_, sql.c_str()));
+}
 
 int connection::send(const std::string& sql, const std::vector<std::string_view>& values, int format,
                      const std::string& name) {
+  patient_until_ = {};
   std::vector<const char*> starts;
   std::vector<int> lengths;
   for (const std::string_view value : values) {
@@ -234,9 +240,10 @@ void connection::await(short events, bool may_leave) {
     if (events == POLLIN && pq().is_busy(conn_) == 0) return;
     if (const auto before = std::exchange(awake, std::chrono::system_clock::now()); awake - before > kFrozenAfter) {
       waited = std::max(waited, patience_.silence - kSilenceAfterFreeze);
+      patient_until_ = {};
     }
     if (may_leave && waited == kLeaveStatementAfter) throw statement_left();  // not in the short wait after a freeze
-    if (waited < patience_.silence) continue;
+    if (waited < patience_.silence || std::chrono::steady_clock::now() < patient_until_) continue;
     throw connection_lost("it did not answer for " + std::to_string(waited.count() / 1000) + " s");
   }
   if ((watched.revents & ~POLLOUT) != 0 && pq().consume_input(conn_) == 0) lose();

@@ -106,6 +106,8 @@ class connection {
   [[nodiscard]] bool was_left() const noexcept { return rest_ != nullptr; }
   rows resume() { return std::exchange(rest_, nullptr)(); }
 
+  /// Gives the next `query` this time and `patience::silence` from its start, even if the server sends nothing.
+  void allow_longer(std::chrono::milliseconds time) noexcept { longer_ = time; }
   /// Changes `patience::silence`, and returns what it was.
   std::chrono::milliseconds allow_silence(std::chrono::milliseconds most) {
     return std::exchange(patience_.silence, most);
@@ -134,6 +136,8 @@ class connection {
   int socket_ = -1;
   std::unordered_set<std::string> prepared_;
   std::function<rows()> rest_;  // reads the answer to a `query`
+  std::chrono::milliseconds longer_{0};
+  std::chrono::steady_clock::time_point patient_until_;  // until then, silence does not end the current statement
   bool may_leave_ = false;
   bool is_read_only_ = false;  // by a setting of the role
 };

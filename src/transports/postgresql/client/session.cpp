@@ -98,8 +98,10 @@ void session::set_up() {
 
 void session::expect_bytes(std::size_t bytes) {
   constexpr std::size_t kSlowestBytesPerMs = 1000;
-  if (owner_ == 0 || bytes <= 4 * kSmallBytes) return;
-  call_newer("v1_stay_alive", {owner_, static_cast<std::int64_t>(bytes / kSlowestBytesPerMs)});
+  if (bytes <= 4 * kSmallBytes) return;
+  const auto longer_ms = static_cast<std::int64_t>(bytes / kSlowestBytesPerMs);
+  if (owner_ != 0) call_newer("v1_stay_alive", {owner_, longer_ms});
+  connection_.allow_longer(std::chrono::milliseconds(longer_ms));
 }
 
 std::string session::from_clause(const char* function, std::size_t arguments) const {

@@ -46,8 +46,9 @@ class session {
   /// Those behind a refused one are skipped, so that waits for locks do not add up.
   /// `are_repeated`: a lost connection may have committed some without that wait. Throws only connection_lost.
   std::vector<sql_outcome> call_all(const std::vector<statement>& all, bool are_repeated = false);
-  /// Call this before a statement whose answer has so many bytes. Nothing else can use the connection meanwhile, so a
-  /// large statement first extends the heartbeat and the roles of the owner that `keep_alive` has named.
+  /// Call this before a statement whose answer has so many bytes. The server is silent while it works on them, so a
+  /// large statement gets more time. Nothing else can use the connection meanwhile, so it first extends the heartbeat
+  /// and the roles of the owner that `keep_alive` has named, by the same time.
   void expect_bytes(std::size_t bytes);
   void keep_alive(std::int64_t owner) noexcept { owner_ = owner; }
   [[nodiscard]] bool keeps_alive() const noexcept { return owner_ != 0; }
