@@ -13,6 +13,7 @@ import leveret
 import pytest
 from support.processes import PATIENCE, Worker, until
 from support.processes import leveret as command
+from support.proxy import ProxyProcess
 from support.redis_server import RedisServer
 
 if TYPE_CHECKING:
@@ -188,3 +189,16 @@ def test_the_doctor_names_a_store_that_cannot_be_used_and_no_password(node: Rabb
     gone = command("doctor", "--url", good, expect=1, cwd=tmp_path).stdout
     assert "Connection refused" in gone
     assert "geheim" not in gone
+
+
+def test_a_large_result_is_stored_and_read_through_a_slow_connection(node: RabbitNode, store: RedisServer) -> None:
+    large = "x" * (32 << 20)
+    with ProxyProcess(store.port) as proxy:
+        results = f"redis://127.0.0.1:{proxy.port}"
+        proxy.tell("delay 0.025 1")  # 2.6 MB a second, so each way takes more than the 10 s of a usual call
+        with leveret.App(node.url, results=results) as app:
+            job = app.task(name="grow", queue=f"redis-{uuid.uuid4().hex[:12]}")(lambda: large).send()
+            assert app.worker().run_until_idle(PATIENCE).succeeded == 1
+        with leveret.App(node.url, results=results) as reader:
+            is_equal = reader.job(job.id).result(timeout=PATIENCE) == large
+    assert is_equal

@@ -5,9 +5,9 @@
 #include <utility>
 
 #include "message/ids.hpp"
-#include "message/large.hpp"
 #include "transports/postgresql/client/lost_clients.hpp"
 #include "transports/postgresql/client/schema.hpp"
+#include "transports/time_for_large.hpp"
 
 namespace leveret::core::postgresql {
 namespace {
@@ -97,11 +97,10 @@ void session::set_up() {
 }
 
 void session::expect_bytes(std::size_t bytes) {
-  constexpr std::size_t kSlowestBytesPerMs = 1000;
-  if (bytes <= 4 * kSmallBytes) return;
-  const auto longer_ms = static_cast<std::int64_t>(bytes / kSlowestBytesPerMs);
-  if (owner_ != 0) call_newer("v1_stay_alive", {owner_, longer_ms});
-  connection_.allow_longer(std::chrono::milliseconds(longer_ms));
+  const std::chrono::milliseconds longer = time_for_large(bytes);
+  if (longer.count() == 0) return;
+  if (owner_ != 0) call_newer("v1_stay_alive", {owner_, longer.count()});
+  connection_.allow_longer(longer);
 }
 
 std::string session::from_clause(const char* function, std::size_t arguments) const {

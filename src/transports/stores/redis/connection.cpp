@@ -2,11 +2,13 @@
 
 #include <poll.h>
 
+#include <algorithm>
 #include <future>
 #include <leveret/error.hpp>
 
 #include "base/text.hpp"
 #include "transports/stores/redis/explain.hpp"
+#include "transports/time_for_large.hpp"
 
 namespace leveret::core::redis {
 namespace {
@@ -103,7 +105,10 @@ void connection::greeted(const reply& answer) {
 }
 
 void connection::send(const command& words) {
+  const std::size_t before = out_.size();
   append_command(out_, words);
+  const std::chrono::milliseconds longer = time_for_large(out_.size() - before);
+  if (longer.count() > 0) large_until_ = std::max(large_until_, net::reactor::clock::now() + longer);
   owe();
 }
 
@@ -191,7 +196,7 @@ bool connection::take_replies() {
       lose("what it answers is not Redis's protocol (is it a Redis port?)", loss::permanent);
       return false;
     }
-    --owed_;
+    if (--owed_ == 0) large_until_ = {};
     if (state_ == state::greeting) {
       greeted(next);
     } else {
@@ -210,7 +215,10 @@ void connection::watch_silence() {
   silence_ = reactor_.at(last_sign_ + patience_, [this] {
     silence_ = 0;
     if (owed_ == 0) return;
-    if (net::reactor::clock::now() < last_sign_ + patience_) {
+    // Buffers on the way still hold a large command after its last write, and then the server works on it.
+    const auto now = net::reactor::clock::now();
+    if (now < large_until_) last_sign_ = now;
+    if (now < last_sign_ + patience_) {
       watch_silence();
       return;
     }

@@ -78,7 +78,8 @@ class connection final : public net::pollable, public std::enable_shared_from_th
   bool write_blocked_ = false;
   std::size_t owed_ = 0;  // replies that are still expected
   net::reactor::clock::time_point last_sign_{};
-  net::reactor::timer_id silence_ = 0;  // 0: not watched
+  net::reactor::clock::time_point large_until_{};  // until then, a large command excuses silence
+  net::reactor::timer_id silence_ = 0;             // 0: not watched
 };
 
 /// Connects, runs one or more commands, and returns their replies. Blocks. Throws broker_unavailable.

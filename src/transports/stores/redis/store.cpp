@@ -134,12 +134,21 @@ class redis_store final : public backend, parts::result_store {
       } else if (op->all_answered()) {
         loop_.post(op->telling());  // nothing was asked for
       } else {
-        op->deadline = reactor_.after(limits_.connect_timeout, [this, op] { too_late(op); });
+        watch(op);
         open_.insert(op);
         waiting_.push_back(op);
       }
     }
     pump();
+  }
+
+  // A connection that has lasted all the time is making progress, because it ends itself if the server is silent. So
+  // large values get the time that they need.
+  void watch(const operation_ptr& op) {
+    op->deadline = reactor_.after(limits_.connect_timeout, [this, op, losses = losses_] {
+      const bool has_lasted = up_ && losses == losses_;
+      has_lasted ? watch(op) : too_late(op);
+    });
   }
 
   // Passes commands to the connection until it is full.
@@ -216,6 +225,7 @@ class redis_store final : public backend, parts::result_store {
   void lost(const std::string& why) {
     reactor_.cancel(timer_);
     up_ = false;
+    ++losses_;
     detail_ = why;
     cause_ = connection_->cause();
     if (cause_ == loss::password) record_refusal(where_);
@@ -313,6 +323,7 @@ class redis_store final : public backend, parts::result_store {
   bool up_ = false;
   std::string detail_;  // why there is no connection
   loss cause_ = loss::outage;
+  std::uint64_t losses_ = 0;  // of connections, ever
   std::uint32_t failures_ = 0;
   std::uint32_t refusals_ = 0;
   net::reactor::timer_id timer_ = 0;         // for the timeout of a connection attempt, or for the next attempt
