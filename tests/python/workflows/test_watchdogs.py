@@ -35,21 +35,26 @@ async def with_anyio(work, seconds):
 
 
 def live(limited, first, *, hangs, then="sleep", later=0):
-    """Return an order's effects and end. Its watchdog sleeps for `first` seconds, and in replays for `later`."""
-    done, runs = [], []
+    """Return an order's effects, its end, and whether its first run has hung.
+
+    Its watchdog sleeps for `first` seconds, and in replays for `later`.
+    """
+    done, runs, hung = [], [], []
+
+    async def hang_if(is_wanted):
+        if is_wanted:
+            hung.append(len(runs))
+            await asyncio.Event().wait()
 
     async def card():
-        if hangs == "inside":
-            await asyncio.Event().wait()
+        await hang_if(hangs == "inside")
         done.append("card")
 
     async def pay():
-        if hangs == "before" and len(runs) > 1:
-            await asyncio.Event().wait()
+        await hang_if(hangs == "before" and len(runs) > 1)
         await leveret.current_job().step_async("reserve", int)
         await leveret.current_job().step_async("card", card)
-        if hangs == "always after" or (hangs == "after" and len(runs) > 1):
-            await asyncio.Event().wait()
+        await hang_if(hangs == "always after" or (hangs == "after" and len(runs) > 1))
 
     async def order():
         job = leveret.current_job()
@@ -68,14 +73,14 @@ def live(limited, first, *, hangs, then="sleep", later=0):
         with Engine(app) as engine:
             job = task.send()
             engine.advance(3600)
-            return done, next(iter(app.results([job], 0)))
+            return done, next(iter(app.results([job], 0))), 1 in hung
 
 
 @pytest.mark.parametrize("limited", [with_a_task, with_anyio])
 @pytest.mark.parametrize("then", ["sleep", "retry"])
 @pytest.mark.parametrize(("hangs", "later"), [("before", 0), ("after", 0), ("before", 0.06)])
 def test_a_paid_order_gets_no_invoice_if_its_watchdog_wakes_in_a_replay(limited, then, hangs, later):
-    done, end = live(limited, 3600, hangs=hangs, then=then, later=later)
+    done, end, _ = live(limited, 3600, hangs=hangs, then=then, later=later)
     assert (done, end.state) == (["card"], "dead")
     assert "job.timeout" in str(end.failure)
 
@@ -85,7 +90,9 @@ def test_a_paid_order_gets_no_invoice_if_its_watchdog_wakes_in_a_replay(limited,
 def test_an_order_goes_on_if_its_watchdog_does_the_same_in_each_run(limited, then):
     assert live(limited, 3600, hangs="", then=then, later=3600)[0] == ["card", "ship"]
     for hangs in "inside", "always after":
-        assert live(limited, 0.2, hangs=hangs, then=then)[0][-2:] == ["invoice", "ship"]
+        # On a busy machine, the watchdog may wake while a step is still being stored. Then it must sleep longer.
+        orders = (live(limited, seconds, hangs=hangs, then=then) for seconds in (0.2, 2, 20))
+        assert next(done for done, _, has_hung in orders if has_hung)[-2:] == ["invoice", "ship"]
 
 
 async def with_a_cancel_scope(work, seconds):
