@@ -161,6 +161,7 @@ class session {
   }
   template <class F>
   void on_loop(F&& f) {
+    if (events.on_loop()) return f();
     std::promise<void> done;
     events.post([&] {
       f();
@@ -382,9 +383,12 @@ TEST(processes, more_busy_queues_than_lanes_and_more_messages_than_a_lane_has_al
   gate held;
   std::vector<std::shared_ptr<work>> works{s.run(held.job())};
   s.until_running(works[0], 1);
-  for (std::uint32_t i = 0; i < kQueueLanes + 10; ++i)
-    works.push_back(s.run(job("noop"), "r", false, std::to_string(i)));
-  for (std::uint32_t i = 0; i < kLaneEntries + 10; ++i) works.push_back(s.run(job("noop")));
+  // In one turn of the loop. With a sanitizer on a busy machine, each turn would wait for a tick over all lanes.
+  s.on_loop([&] {
+    for (std::uint32_t i = 0; i < kQueueLanes + 10; ++i)
+      works.push_back(s.run(job("noop"), "r", false, std::to_string(i)));
+    for (std::uint32_t i = 0; i < kLaneEntries + 10; ++i) works.push_back(s.run(job("noop")));
+  });
   held.open();
   for (const auto& w : works) ASSERT_EQ(s.wait(w).succeeded, 1U);
 }
