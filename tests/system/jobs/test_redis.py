@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 import uuid
+from concurrent.futures import ThreadPoolExecutor, wait
 from typing import TYPE_CHECKING
 
 import leveret
@@ -202,3 +203,23 @@ def test_a_large_result_is_stored_and_read_through_a_slow_connection(node: Rabbi
         with leveret.App(node.url, results=results) as reader:
             is_equal = reader.job(job.id).result(timeout=PATIENCE) == large
     assert is_equal
+
+
+def test_further_calls_do_not_keep_a_call_waiting_for_a_silent_server(node: RabbitNode, store: RedisServer) -> None:
+    with (
+        ProxyProcess(store.port) as proxy,
+        leveret.App(node.url, results=f"redis://127.0.0.1:{proxy.port}") as app,
+        ThreadPoolExecutor(60) as threads,
+    ):
+        task = app.task(name="once", queue=f"redis-{uuid.uuid4().hex[:12]}")(lambda: None)
+        task.options(idempotency_key="connect").send()
+        proxy.tell("blackhole both")
+        first = threads.submit(app.job(str(uuid.uuid4())).state)
+        for _ in range(40):
+            if wait([first], timeout=1).done:
+                break
+            threads.submit(app.job(str(uuid.uuid4())).state)
+        has_ended = first.done()
+        proxy.tell("pass")
+    assert has_ended
+    assert isinstance(first.exception(), leveret.BrokerUnavailable)

@@ -125,7 +125,10 @@ void connection::ready(short events) {
     progress();
     return;
   }
-  if ((events & POLLOUT) != 0) write_blocked_ = false;
+  if ((events & POLLOUT) != 0) {
+    write_blocked_ = false;
+    last_sign_ = net::reactor::clock::now();  // the server has read something; a write alone only fills a buffer
+  }
   if ((events & (POLLIN | POLLHUP | POLLERR)) != 0) read();
 }
 
@@ -148,7 +151,6 @@ void connection::write() {
       break;
     }
     written_ += size;
-    last_sign_ = net::reactor::clock::now();
   }
   if (unsent() == 0) {
     out_.clear();
