@@ -41,7 +41,8 @@ TEST(LargeWorker, RunsAndCountsTheJobsOfMoreTasksThanItCanTime) {
   counted_warnings log;
   worker w(options, tasks, log);
   w.start();
-  ASSERT_TRUE(w.wait_finished(std::chrono::steady_clock::now() + std::chrono::seconds(120)));
+  // No ASSERT: without the grace period of `stop`, the worker's threads would outlive `log`.
+  EXPECT_TRUE(w.wait_finished(std::chrono::steady_clock::now() + std::chrono::seconds(120)));
   EXPECT_EQ(w.stop(std::chrono::seconds(60)).counts.succeeded, kTasks);
   EXPECT_EQ(log.count, 1);
 }
