@@ -130,6 +130,6 @@ test-wheel: ## build the wheels and test each on a minimal Debian (needs root)
 docs: ## build the documentation site in build/site
 	@$(PYTHON) scripts/make_docs
 
-bench: ## compare Leveret with other task queues and plain programs: about two hours; ARGS="publish --rounds 3"
+bench: ## compare Leveret with other task queues and plain programs: about three hours; ARGS="publish --rounds 3"
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python benchmarks/suite.py $(ARGS)
