@@ -225,7 +225,8 @@ def main() -> None:
     for row in rows:
         row.setdefault("unit", "jobs/s")  # older runs have no unit
     rows = [row for row in rows if row["part"] != "usual" or row["comparison"] == "4 sending processes"]
-    for part in {row["part"] for row in rows} - {"celery", "guest", "keys", "loading", "postgresql"}:  # only tables
+    only_tables = {"celery", "full", "guest", "keys", "loading", "postgresql"}
+    for part in {row["part"] for row in rows} - only_tables:
         members = [row for row in rows if row["part"] == part]
         if part == "snapshot":
             snapshot(members, folder)
