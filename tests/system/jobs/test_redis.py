@@ -129,8 +129,12 @@ def test_results_are_there_for_another_process_on_any_machine(
     assert (kind, message) == ("ArithmeticError", "7 is odd")
     assert 'raise ArithmeticError(f"{n} is odd")' in traceback
     keys = set(store.cli("KEYS", "*").splitlines()) - {"leveret:once:intact since"}
-    assert {key.removeprefix("leveret:result:") for key in keys} == {job.partition("/")[0] for job in ids}
-    assert all(0 < int(store.cli("TTL", key)) <= 86_400 for key in keys)
+    # A slow worker settles a message in parts, which leaves markers.
+    markers = {key for key in keys if f"\t{program.queue}\t" in key}
+    results = keys - markers
+    assert {key.removeprefix("leveret:result:") for key in results} == {job.partition("/")[0] for job in ids}
+    assert all(0 < int(store.cli("TTL", key)) <= 86_400 for key in results)
+    assert all(int(store.cli("TTL", key)) > 0 for key in markers)
 
 
 @pytest.mark.nightly("takes up to a minute, and CI has no time for it")
