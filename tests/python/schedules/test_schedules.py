@@ -2,7 +2,6 @@
 
 import queue
 import threading
-import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from itertools import count
@@ -12,6 +11,7 @@ import leveret
 import msgspec
 import pytest
 from leveret import cron, every
+from leveret._base.clock import told_by
 from leveret._base.tick_ids import message_id, tick_of
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.schedule import Group, define, encode
@@ -82,7 +82,9 @@ def site() -> Iterator[Site]:
     def note(text: str = "") -> None: ...
 
     with connection_of(app).redirected(f"memory://schedules-{next(numbers)}"):
-        yield Site(app)
+        site = Site(app)
+        with told_by(lambda: site.now):
+            yield site
 
 
 def note(site: Site) -> Any:
@@ -190,7 +192,7 @@ def test_the_last_schedule_of_an_application_goes_too_when_its_code_has_none(sit
 
 def test_schedules_of_an_application_that_is_gone_can_be_removed(site: Site) -> None:
     rows = [(name, cron("0 3 * * *"), note(site).args(name)) for name in ("a", "b")]
-    site.declare(*rows, at=int(time.time() * SECOND))
+    site.declare(*rows)
     with pytest.raises(ValueError, match="it is in the code of"):
         site.app.schedules.remove("a")
     for name, _, _ in site.client.facts(0)[2]:
@@ -350,17 +352,15 @@ def test_applications_that_share_a_broker_may_have_schedules_of_one_name(site: S
 
 
 def test_a_tick_is_left_out_while_a_job_runs_that_somebody_has_sent_by_hand(site: Site) -> None:
-    now = int(time.time() * SECOND) - MONDAY  # `run` uses the clock
-    site.declare(("hourly", cron("0 * * * *"), note(site).args("a")), at=MONDAY + now)
-    site.at(now)
+    site.declare(("hourly", cron("0 * * * *"), note(site).args("a")))
+    site.at(SECOND)
     site.app.schedules.run("hourly")
     assert [text for text, _ in site.sent()] == ["a"]
-    due = (now // HOUR + 1) * HOUR
-    assert site.at(due) == []
+    assert site.at(HOUR) == []
     (listed,) = site.app.schedules.list()
     assert (listed.left_out, listed.why) == ({"running": 1}, "running: the job of leveret schedules run")
     site.run_jobs()
-    assert site.at(due + HOUR) == [("a", due + HOUR)]
+    assert site.at(2 * HOUR) == [("a", 2 * HOUR)]
 
 
 def test_a_schedule_runs_now_for_any_time(site: Site) -> None:
