@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-import threading
+import time
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 
 _COUNTED_EXACTLY = 10_000
+_SIGNAL_SECONDS = 0.1
+"""A signal that reaches another thread does not wake the main one, which must handle it. So that wakes this often."""
 
 
 def queue_columns(queues: Sequence[Queue]) -> dict[str, list[int | str | None]]:
@@ -59,7 +61,8 @@ def _serve_metrics(address: str, url: str, names: list[str]) -> None:
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         server.serve(address, partial(metrics.answer_of_queues, broker_metrics.Watch(alone=True), url, names))
         print(f"The metrics of {_common.shown_url(url)} are at {address}/metrics - press Ctrl-C to stop", flush=True)
-        threading.Event().wait()
+        while True:
+            time.sleep(_SIGNAL_SECONDS)
 
 
 @click.command("queues", epilog="Example: leveret queues --url amqp://localhost --queue native --json")

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import subprocess
 import urllib.request
+from pathlib import Path
 
 import pytest
 from support.ports import free_port
@@ -28,3 +31,20 @@ def test_the_backlog_of_a_queue_is_exported_without_a_worker(broker: Broker) -> 
         finally:
             server.terminate()
     assert server.returncode == 0
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("broker", ["sqlite"], indirect=True)
+def test_a_signal_stops_the_exporter_whichever_thread_gets_it(broker: Broker, number: int) -> None:
+    words = [LEVERET, "queues", "--url", broker.url, "--serve", f"127.0.0.1:{free_port()}"]
+    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as server:
+        try:
+            assert "press Ctrl-C" in server.stdout.readline()
+            threads = Path(f"/proc/{server.pid}/task")
+            main = threads / str(server.pid)
+            until(lambda: "(sleeping)" in (main / "status").read_text(), "the main thread waits")
+            other = next(int(each.name) for each in threads.iterdir() if each != main)
+            os.kill(other, number)  # Linux gives it to this thread first
+            assert server.wait(PATIENCE) == 0
+        finally:
+            server.kill()
