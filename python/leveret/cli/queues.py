@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import time
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
 import click
 
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
 _COUNTED_EXACTLY = 10_000
 _SIGNAL_SECONDS = 0.1
-"""A signal that reaches another thread does not wake the main one, which must handle it. So that wakes this often."""
+"""How often the main thread wakes. It must handle all signals, and one that another thread gets does not wake it."""
 
 
 def queue_columns(queues: Sequence[Queue]) -> dict[str, list[int | str | None]]:
@@ -52,9 +53,10 @@ def _jobs(queue: Queue, count: int | None, least: int | None) -> int | str | Non
     return f"~{count:,}" if queue.approximate and count > _COUNTED_EXACTLY else count
 
 
-def _serve_metrics(address: str, url: str, names: list[str]) -> None:
+def _serve_metrics(address: str, url: str, names: list[str]) -> NoReturn:
     import signal
 
+    from leveret._jobs.connection import close_all
     from leveret._monitoring import broker_metrics, metrics, server
 
     with suppress(KeyboardInterrupt):
@@ -63,6 +65,9 @@ def _serve_metrics(address: str, url: str, names: list[str]) -> None:
         print(f"The metrics of {_common.shown_url(url)} are at {address}/metrics - press Ctrl-C to stop", flush=True)
         while True:
             time.sleep(_SIGNAL_SECONDS)
+    close_all()
+    # Threads may still serve requests. Python 3.13 can crash if it shuts down meanwhile: python/cpython#124878.
+    os._exit(0)
 
 
 @click.command("queues", epilog="Example: leveret queues --url amqp://localhost --queue native --json")
@@ -84,7 +89,6 @@ def command(names: tuple[str, ...], queues: tuple[str, ...], url: str | None, se
     """
     if serve:
         _serve_metrics(serve, _common.shared_url(url), [*names, *queues] or ["default", "native"])
-        return
     broker = _common.existing_broker(url)
     named, lists = [*names, *queues], broker.abilities().lists_queues
     noted = [] if named or lists else _unread_check.noted_queues(broker, ())[0]
