@@ -8,7 +8,7 @@ from leveret.cli import _common
 from leveret.errors import NotFound
 
 
-@click.command("pause", epilog="Example: leveret pause mail --until '2027-01-04T09:00 Europe/Berlin'")
+@click.command("pause", epilog="Example: leveret pause mail --until '2030-01-07T09:00 Europe/Berlin'")
 @click.argument("queue")
 @click.option("--until", metavar="TIME", help="When it goes on by itself. Default: when `leveret resume` is called.")
 @_common.url_option
