@@ -3,6 +3,7 @@
 import gzip
 import json
 import os
+import re
 import shlex
 import shutil
 import sqlite3
@@ -54,7 +55,12 @@ def copy_sqlite(kept, to):
 
 def restore_with_store(folder, vhost, store):
     """Return the URL of a recording and its store. If the recorded virtual host owned that, `vhost` now does."""
-    recording.restore(recording.load(folder), vhost)
+    lines = recording.load(folder)
+    for line in lines:
+        if line.get("properties", {}).get("type") == "leveret.dead":
+            # These jobs must be young, because the workers of a Celery app delete dead jobs after 30 days.
+            line["body"] = [re.sub(r'"died":\d+', f'"died":{time.time_ns() // 1_000_000}', *line["body"])]
+    recording.restore(lines, vhost)
     copy_sqlite(folder / "store.sqlite", store)
     with closing(sqlite3.connect(store)) as db, db:
         owner = f"virtual host {vhost.rpartition('/')[2]}"
