@@ -110,13 +110,13 @@ SEEDS = {
     a_job_that_needs_several_busy_limits_does_not_starve: 10,
     each_key_of_a_rate_has_the_speed_of_its_number: 20,
 }
+NIGHTLY = pytest.mark.nightly("thousands of sites")
 
 
-@pytest.mark.parametrize("times", [1, pytest.param(30, marks=pytest.mark.nightly("thousands of sites"))])
+@pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=NIGHTLY) for part in range(1, 30))])
 @pytest.mark.parametrize("rule", SEEDS)
-@pytest.mark.timeout(1800)
-def test_on_random_sites(rule: Callable[[Random], None], times: int) -> None:
-    for seed in range(times * SEEDS[rule]):
+def test_on_random_sites(rule: Callable[[Random], None], part: int) -> None:
+    for seed in range(part * SEEDS[rule], (part + 1) * SEEDS[rule]):
         try:
             rule(Random(seed))
         except AssertionError as error:
