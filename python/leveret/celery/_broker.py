@@ -228,7 +228,7 @@ class Broker:
                 self._app.conf.check()
                 self.store()
                 self._give_defaults(native)
-                registry_of(native).before_load = lambda: self.declare(native) if native is self._native else None
+                registry_of(native).before_load = partial(self._declare_if_current, native)
                 self._native, self._declared, self._own_queues, self._senders = native, set(), set(), {}
             tasks: dict[str, Any] = known or self._app.tasks
             if len(self._declared) != len(tasks):
@@ -238,6 +238,12 @@ class Broker:
                     self._declared.add(name)
             if _flows.WALK not in native.tasks:
                 self._declare_own(native)
+
+    def _declare_if_current(self, native: leveret.App) -> None:
+        """Threads may still load an app that another `broker_url` has replaced. That must not bring it back."""
+        with self._lock:
+            if native is self._native:
+                self.declare(native)
 
     def _give_defaults(self, native: leveret.App) -> None:
         """Say how long results stay, and how long a send waits for a server. In a worker it may wait long."""

@@ -6,7 +6,7 @@ import logging
 import os
 import sys
 import weakref
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
 import leveret
 import pytest
@@ -140,6 +140,25 @@ def test_a_result_outlives_the_close_of_its_app(app, tmp_path):
         app.close()
         with app.leveret.worker():
             assert result.get(PATIENCE) == "sent"
+
+
+def test_a_thread_of_the_former_broker_does_not_undo_a_change_of_the_url(app, tmp_path):
+    app.task(name="mail")(lambda: "sent")
+    former, url = app.leveret, f"sqlite:///{tmp_path}/jobs.db"
+    state = vars(app.broker)
+    lock = state["_lock"]
+
+    @contextmanager
+    def lock_after_the_change():
+        state["_lock"] = lock
+        app.conf.broker_url = url
+        assert app.leveret is not former
+        with lock:
+            yield
+
+    state["_lock"] = lock_after_the_change()
+    former.load()  # as the thread that deletes old dead jobs does
+    assert app.leveret.url == url
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
