@@ -28,13 +28,20 @@ _FIRST_NOTE, _LONG_LOAD = 5, 30
 """Seconds of loading that are worth a log line, and a warning, as in src/pools/processes.cpp."""
 
 
+def _end(pid: int) -> None:
+    """Kill a fork with what it has started, and wait for its end."""
+    with suppress(ProcessLookupError):  # it has no group yet
+        os.killpg(pid, signal.SIGKILL)
+    os.kill(pid, signal.SIGKILL)
+    os.waitpid(pid, 0)
+
+
 class Aside:
     """The fork. At the end of a `with` block it is ended, unless the worker has taken it."""
 
     def __init__(self, log_level: str, log_format: str) -> None:
         """Make it. `call` forks."""
         self._level, self._format = log_level, log_format
-        self._pid = 0
         self._forks = Forks()
 
     def __enter__(self) -> Self:
@@ -54,8 +61,7 @@ class Aside:
         """
         if channel := self._forks.make(1):
             self._be_fork(channel, function, variables)
-        [(self._pid, channel)] = self._forks.waiting.items()
-        result, environment, directory = self._answer(channel)
+        result, environment, directory = self._answer()
         os.environ.clear()
         os.environ.update(environment.items() - variables.items())
         os.chdir(directory)
@@ -63,35 +69,34 @@ class Aside:
 
     def discard(self) -> None:
         """End the fork, so that the worker starts a new process."""
-        if pid := self._pid:
-            self._pid = 0
-            with suppress(ProcessLookupError):  # it has no group yet
-                os.killpg(pid, signal.SIGKILL)
-            os.kill(pid, signal.SIGKILL)
-            os.waitpid(pid, 0)
-        self._forks.close()
+        if self._forks.waiting:
+            pid, channel = self._forks.waiting.popitem()
+            with channel:
+                _end(pid)
 
     def hand_over(self, words: Sequence[str], files: Sequence[int]) -> int:
         """Give the fork what a new process would get: see `hand_over` in src/pools/child_processes.hpp."""
-        if pid := self._forks.hand_over(words, files):
-            self._pid = 0
-        self.discard()
-        return pid
+        fork = next(iter(self._forks.waiting), 0)
+        taken = self._forks.hand_over(words, files)
+        if fork and not taken:
+            _end(fork)
+        return taken
 
-    def _answer(self, channel: socket.socket) -> Any:
+    def _answer(self) -> Any:
+        [(pid, channel)] = self._forks.waiting.items()
         waited, next_note = 0, _FIRST_NOTE
         while not select.select([channel], [], [], next_note - waited)[0]:
             waited, next_note = next_note, 2 * next_note
             level = logging.INFO if waited < _LONG_LOAD else logging.WARNING
             if level >= LEVELS[self._level]:
-                text = f"process {self._pid} has been importing the app for {waited} s"
+                text = f"process {pid} has been importing the app for {waited} s"
                 print_entry(level, "child_loading", text, self._format)
         if isinstance(answer := receive(channel), str):
             print_failure(answer, self._format, "leveret celery")
             sys.exit(2)
         if answer is not None:
             return answer
-        pid, self._pid = self._pid, 0
+        self._forks.close()
         code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
         if code < 0:
             text = f"cannot import the app: process {pid} was killed by {signal.Signals(-code).name}"

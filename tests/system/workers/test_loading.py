@@ -312,6 +312,24 @@ def test_a_celery_worker_that_is_stopped_during_the_import_leaves_no_process(tmp
     assert not Path(f"/proc/{noted('imported')[0]}").exists()
 
 
+STOPPED_AT_THE_FORK = """
+import atexit, os, signal
+
+def stop():
+    signal.raise_signal(signal.SIGTERM)
+    atexit.register(lambda: print("left:", open(f"/proc/self/task/{os.getpid()}/children").read().split()))
+
+os.register_at_fork(after_in_parent=stop)
+"""
+
+
+def test_a_celery_worker_that_is_stopped_while_it_forks_leaves_no_process(tmp_path, monkeypatch):
+    (tmp_path / "shop.py").write_text(CELERY)
+    (tmp_path / "sitecustomize.py").write_text(STOPPED_AT_THE_FORK)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    assert cli("celery", "-A", "shop", "worker", cwd=tmp_path).stdout == "left: []\n"
+
+
 @pytest.mark.parametrize(
     ("end", "said", "code"), [("raise OSError(17 * 17)", "OSError: 289", 2), ("os.abort()", "by SIGABRT", 1)]
 )
