@@ -40,7 +40,6 @@ struct consumed_queue {
   bool parks = false;        ///< its last message was parked, which needs no thread
   bool start_once = false;   ///< a job that may start only once has come
   bool offering = false;     ///< is asking whether other workers have room
-  std::uint32_t swaps = 0;   ///< the least window while it takes the messages that replace those behind long jobs
   loop::clock::time_point offered{};
   loop::clock::time_point next_offer{};
   loop::clock::time_point turn_until{};  ///< a message that comes before this time is here for the queue's turn

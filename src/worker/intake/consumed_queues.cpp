@@ -247,7 +247,7 @@ window consumed_queues::window_of(const consumed_queue& queue) const {
     const std::uint32_t running = std::clamp(size, c_.handlers.handler_threads(), c_.handlers.threads());
     messages = std::min(messages + running, c_.settings.most.messages);
   }
-  return {queue.throttled ? 0 : std::max({messages, queue.collects, queue.swaps}),
+  return {queue.throttled ? 0 : std::max(messages, queue.collects),
           std::max<std::uint64_t>(c_.settings.most.bytes / family, 1), std::max(queue.most, queue.collects)};
 }
 

@@ -234,22 +234,16 @@ void sharing::return_surplus(consumed_queue& queue) {
   }
 }
 
-// A thread that becomes free must find a job of each priority here. So later messages come before these leave.
-void sharing::swap_waiting(consumed_queue& queue) {
-  static_cast<void>(queue.size.too_many(c_.handlers.handler_threads()));
-  queue.swaps = queue.held + 2 * c_.handlers.handler_threads();
-  queue.offering = true;
-  queues_.resize(queue);
-  c_.events.after(c_.patience, [this, &queue, tokens = waiting_in(queue)] {
-    queue.swaps = 0;
-    queue.offering = false;
-    if (c_.stopping) return;
-    queues_.resize(queue);
-    for (const delivery_token token : tokens) {
-      const auto found = held_.find(token);
-      if (found != held_.end() && found->second.starts_jobs()) give_back_unstarted_(token, false);
-    }
-  });
+// A job that stayed here would get the next free thread, whatever its priority.
+void sharing::return_all(const consumed_queue& overdue, bool republish) {
+  if (intake_ == intake::open) intake_ = intake::closed;
+  for (const auto& queue : queues_.all()) {
+    if (queue->suspects || queue->subscription == 0) continue;
+    if (!std::exchange(queue->throttled, true)) ++throttled_;
+    queues_.resize(*queue);
+    if (!queue->ordered) share(*queue, republish && queue.get() == &overdue);
+  }
+  watch_threads();
 }
 
 std::uint64_t sharing::running_now() const {
@@ -300,17 +294,48 @@ void sharing::throttle(consumed_queue& queue) {
   queues_.resize(queue);
 }
 
-void sharing::unthrottle_all() {
-  if (throttled_ == 0) return;
-  throttled_ = 0;
+std::vector<consumed_queue*> sharing::throttled_queues() const {
   std::vector<consumed_queue*> all;
   for (const auto& queue : queues_.all()) {
-    if (std::exchange(queue->throttled, false)) all.push_back(queue.get());
+    if (queue->throttled) all.push_back(queue.get());
   }
   // The free thread takes the message that comes first.
   std::stable_sort(all.begin(), all.end(),
                    [](const auto* one, const auto* other) { return one->last_settled < other->last_settled; });
-  for (const consumed_queue* const queue : all) queues_.resize(*queue);
+  return all;
+}
+
+void sharing::unthrottle_all() {
+  if (intake_ == intake::closed) open_by_priority();
+  if (throttled_ == 0 || intake_ != intake::open) return;
+  for (consumed_queue* const queue : throttled_queues()) unthrottle(*queue);
+}
+
+// The pool has no jobs to choose from, so the priority that it would choose gets a head start.
+void sharing::open_by_priority() {
+  intake_ = intake::opening;
+  find_ready(c_, throttled_queues(), [this](const std::vector<consumed_queue*>& ready) {
+    if (c_.stopping) return;
+    if (ready.empty()) {
+      intake_ = intake::open;
+      unthrottle_all();
+      return;
+    }
+    for (const job_priority priority : order_.now()) {
+      const auto has_it = [priority](const consumed_queue* queue) { return queue->priority == priority; };
+      if (std::none_of(ready.begin(), ready.end(), has_it)) continue;
+      for (consumed_queue* const queue : throttled_queues()) {
+        if (has_it(queue)) unthrottle(*queue);
+      }
+      order_.started();
+      break;
+    }
+    c_.events.after(c_.patience, [this] {
+      if (c_.stopping) return;
+      intake_ = c_.handlers.has_free_thread() ? intake::closed : intake::open;
+      unthrottle_all();
+    });
+  });
 }
 
 void sharing::give_turns(const std::unordered_set<const consumed_queue*>& served) {
@@ -363,12 +388,10 @@ void sharing::offer(consumed_queue& queue, bool overdue) {
         const bool others = has_other_workers(c_, queue, found.front());
         if (!none_ready) queue.next_offer = queue.offered + 3 * c_.patience;
         const bool needs_choice = queue.rivals && !c_.can.pushes_messages && !queue.ordered && !queue.large;
-        if (overdue && others && needs_choice && !none_ready) {
-          swap_waiting(queue);
+        if (overdue && others && needs_choice) {
+          return_all(queue, none_ready);
         } else if (overdue && (others || c_.can.delivery_timeout)) {
           share(queue, none_ready);
-          // By then a worker with room has taken them.
-          if (needs_choice) c_.events.after(2 * c_.patience, [this, &queue] { unthrottle(queue); });
         } else if (others && none_ready) {
           share_if_none_waits(queue, 0);
         }

@@ -20,6 +20,7 @@
 #include <utility>
 #include <vector>
 
+#include "message/priority_order.hpp"
 #include "worker/intake/consumed_queues.hpp"
 
 namespace leveret::core {
@@ -52,6 +53,11 @@ class sharing {
  private:
   /// The queues with messages that could go to other workers, and whether one of them is overdue.
   using waiting_queues = std::unordered_map<consumed_queue*, bool>;
+  enum class intake : std::uint8_t {
+    open,
+    closed,   ///< by `return_all`
+    opening,  ///< by `open_by_priority`
+  };
 
   void tick_threads();
   /// Changes when any thread continues with another job.
@@ -62,7 +68,10 @@ class sharing {
   void limit_prefetch(consumed_queue& queue, std::chrono::duration<double> job);
   void allow_prefetch(consumed_queue& queue, loop::clock::time_point now) const;
   void throttle(consumed_queue& queue);
+  /// Starting with the one that has waited longest for a thread.
+  [[nodiscard]] std::vector<consumed_queue*> throttled_queues() const;
   void unthrottle_all();
+  void open_by_priority();
   /// Lets throttled queues take a message if they have ready ones. `served`: those with jobs that wait here.
   void give_turns(const std::unordered_set<const consumed_queue*>& served);
   void offer_some(const waiting_queues& waiting);
@@ -74,7 +83,8 @@ class sharing {
   void return_surplus(consumed_queue& queue);
   /// For a broker that pushes messages: leaves the ordered queues whose messages are overdue, if a worker is free.
   void leave_ordered();
-  void swap_waiting(consumed_queue& queue);
+  /// For queues with different priorities: returns the jobs of all queues, and takes none until a thread is free.
+  void return_all(const consumed_queue& overdue, bool republish);
   /// Returns its messages, unless lower-priority ones are waiting in one of the queues, starting at `next`.
   void share_if_none_waits(consumed_queue& queue, std::size_t next);
   void share(consumed_queue& queue, bool republish);
@@ -92,6 +102,8 @@ class sharing {
   std::size_t throttled_ = 0;               ///< queues
   loop::clock::duration round_trip_ = loop::clock::duration::max();  ///< the shortest that `limit_prefetch` has seen
   bool giving_turns_ = false;
+  intake intake_ = intake::open;
+  priority_order order_;
 };
 
 }  // namespace leveret::core

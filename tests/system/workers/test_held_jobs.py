@@ -27,6 +27,7 @@ class Site:
         self.broker, self.running = broker, running
         self.started: list[tuple[str, object]] = []
         self.over = threading.Event()
+        self.goes_on = threading.Semaphore(0)
         self.tasks = self._declare("sender")
 
     def _declare(self, worker: str, digest_wait: float = 600) -> SimpleNamespace:
@@ -36,12 +37,17 @@ class Site:
             self.started.append((worker, name))
             self.over.wait(seconds)
 
+        def hold(name: object) -> None:
+            self.started.append((worker, name))
+            until(lambda: self.over.is_set() or self.goes_on.acquire(timeout=0.1), "the job may end")
+
         def call(events: list[dict]) -> None:
             self.started.extend((worker, event["user"]) for event in events)
 
         return SimpleNamespace(
             app=app,
             work=app.task(name="work", queue=queue)(run),
+            held=app.task(name="held", queue=queue)(hold),
             pair=app.batch_task(name="pair", queue=queue, size=2, wait=0.1)(call),
             digest=app.batch_task(name="digest", queue=queue, size=2, wait=digest_wait, group_by="user")(call),
             ordered=app.task(name="ordered", queue=queue, ordered=True, key="name")(run),
@@ -54,6 +60,9 @@ class Site:
     def prefetched(self) -> int:
         reports = workers(connection_of(self.tasks.app).client())
         return sum(queue.waiting for report in reports for queue in report.held)
+
+    def taken(self) -> int:
+        return sum(queue["held_jobs"] for queue in connection_of(self.tasks.app).client().stats(""))
 
     def names(self) -> list[object]:
         return [name for _, name in self.started]
@@ -167,6 +176,38 @@ def test_an_urgent_job_leaves_a_long_job_although_no_worker_is_free(site: Site, 
     urgent.send("urgent", 0)
     site.send_backlog(priority=backlog)
     site.check_that_another_worker_starts(["urgent"])
+
+
+def start_one_by_one(site: Site, jobs: dict[str, list[str]], starts: int) -> list[object]:
+    """Return which jobs a worker starts if each is long, beside another worker that stays busy."""
+    site.tasks.work.options(priority="high").send("long", 600)
+    site.add_worker("stuck")
+    until(lambda: "long" in site.names(), "the long job starts")
+    site.add_worker("other")
+    site.tasks.held.send("first")
+    until(lambda: "first" in site.names(), "both workers are busy")
+    for priority, names in jobs.items():
+        for name in names:
+            site.tasks.held.options(priority=priority).send(name)
+    for number in range(starts):
+        overdue = time.monotonic() + 2
+        until(lambda at=overdue: time.monotonic() > at and site.taken() == 2, "the workers have returned all jobs")
+        site.goes_on.release()
+        until(lambda count=3 + number: len(site.started) == count, "the next job starts")
+    return site.names()[2:]
+
+
+@DATABASES
+def test_long_jobs_start_by_priority_and_age_after_they_have_returned(site: Site) -> None:
+    jobs = {"low": [*"uvwxyz"], "normal": [*"abcdef"], "high": ["urgent"]}
+    assert start_one_by_one(site, jobs, 3) == ["urgent", "a", "b"]
+
+
+@pytest.mark.nightly("waits for ten long jobs")
+@DATABASES
+def test_each_lower_priority_gets_one_in_ten_long_jobs(site: Site) -> None:
+    jobs = {"low": ["l"] * 6, "normal": ["n"] * 6, "high": ["h"] * 15}
+    assert Counter(start_one_by_one(site, jobs, 10)) == {"h": 8, "n": 1, "l": 1}
 
 
 @DATABASES
