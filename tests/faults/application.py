@@ -198,6 +198,8 @@ class Site:
         from leveret.celery import Celery  # noqa: PLC0415 - only days that use it take the time
 
         self.celery = Celery("site", broker=url, backend=url, set_as_current=False)
+        # As long as other senders wait. The first long delay needs 27 new queues, from a server that all days share.
+        self.celery.conf.broker_connection_timeout = 30
         settings = {"queue": QUEUES[0], "autoretry_for": (OSError,), "max_retries": RETRIES, "shared": False}
 
         @self.celery.task(name="celery", default_retry_delay=0.1, **settings)

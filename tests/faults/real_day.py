@@ -25,7 +25,7 @@ from faults.cast import Actor, children_of
 from faults.day import Day
 from faults.ledger import GATES, HOLD, LEDGER, Entry
 from faults.lives import Story
-from faults.plan import NETWORKS
+from faults.plan import NETWORKS, RETRIES
 from faults.progress import PULSE
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ LEASE = 35.0
 QUIET = 0.4
 """Seconds without any run after which the jobs may be at rest."""
 RESTLESS = 150.0
-"""Seconds after which jobs that still run go round in circles. The work of a day takes a fifth of this."""
+"""Seconds without a planned run after which the jobs that still run go round in circles."""
 ASKS_EVERY = 0.1
 STARTED = "  stop "
 """Of the last line that a worker prints before it takes jobs."""
@@ -300,7 +300,7 @@ class RealDay(Day):
         size, since, pause = 0, 0.0, QUIET
         patience = self.patience()
         deadline = time.monotonic() + (0 if self.story().others["restless"] else RESTLESS + patience)
-        while time.monotonic() < deadline:
+        while time.monotonic() < deadline or time.monotonic() < (deadline := self._last_planned_run() + RESTLESS):
             time.sleep(0.1)
             if size != (size := ledger.stat().st_size):
                 since, pause = time.monotonic(), QUIET
@@ -314,6 +314,10 @@ class RealDay(Day):
                     return entries
         self.ledger.note("restless")
         return []
+
+    def _last_planned_run(self) -> float:
+        """Return when it began. One thread that is 50 ms away needs minutes for a day's payments."""
+        return max((run.began for life in self.story().lives.values() for run in life.runs[: 1 + RETRIES]), default=0)
 
     def _is_busy(self, alive: set[int]) -> bool:
         return any(not run.how and run.process in alive for life in self.story().lives.values() for run in life.runs)
