@@ -141,3 +141,22 @@ def test_a_job_is_listed_as_dead_although_its_worker_was_killed_before_rabbitmq_
     site.burst()
     assert [each.id for each in site.app.jobs(state="dead")] == [job.id]
     assert site.client.fetch_results([f"dying\tvirtual host {site.host.name}\tdefault.dead"]) == []
+
+
+@pytest.mark.parametrize("site", ["redis"], indirect=True)
+def test_a_send_that_ends_before_the_delay_queues_exist_names_them(site):
+    with proxied(site, "broker") as (proxy, url), leveret.App(url, publish_deadline=2) as app:
+        until(lambda: is_sent(app), "the sender is connected, and has its queue")
+        proxy.tell("blackhole down")
+        with pytest.raises(leveret.BrokerUnavailable, match=r"not yet created the queues leveret\.delay.*was not sent"):
+            app.send_task("child", (1,), delay=60)
+        proxy.tell("reset")
+        proxy.tell("pass")
+
+
+def is_sent(app):
+    try:
+        app.send_task("child", (0,))
+    except (leveret.BrokerUnavailable, leveret.PublishUnknown):
+        return False
+    return True

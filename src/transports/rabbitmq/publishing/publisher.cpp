@@ -328,6 +328,8 @@ void publisher::expire(const std::shared_ptr<publish_group>& group) {
   for (std::size_t i = 0; i < group->size(); ++i) {
     outgoing m;
     m.what = "to a delayed queue";
+    m.last_problem = std::string("the broker has not yet created the queues leveret.delay.*, which can take seconds") +
+                     kWithoutLeader;
     if (!group->ended(i)) group->end(i, unanswered(m));
   }
 }
