@@ -20,15 +20,11 @@ struct cancellation {
   std::string result;
   bool terminate = false;  ///< kill the process of a worker's pool that runs the job
   unix_ms not_before = 0;  ///< the cancellation gets this time if the clock is behind it
-  /// For the store next to a broker that has this cancellation already. It gets exactly the time `not_before`, so it
-  /// concerns no job that the broker's does not, and no id is freed.
-  bool is_copy = false;
-  bool keeps_id = false;  ///< the job undoes its work, so its chosen id stays reserved
-  bool is_exact = false;  ///< it gets exactly the time `not_before`, so a job that has got the id since then stays
+  bool is_copy = false;    ///< for the store next to a broker that has this cancellation already, so no id is freed
+  bool keeps_id = false;   ///< the job undoes its work, so its chosen id stays reserved
+  bool is_exact = false;   ///< it gets exactly the time `not_before`, so a job that has got the id since then stays
 
-  [[nodiscard]] unix_ms time_at(unix_ms now) const noexcept {
-    return is_copy || is_exact || now < not_before ? not_before : now;
-  }
+  [[nodiscard]] unix_ms time_at(unix_ms now) const noexcept { return is_exact || now < not_before ? not_before : now; }
   [[nodiscard]] bool frees_id() const noexcept { return !is_copy && !keeps_id; }
 };
 /// What workers learn about a cancelled job.

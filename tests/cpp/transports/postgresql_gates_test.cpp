@@ -50,7 +50,7 @@ core::gate_answer change(session& s, const gate_changes& changes) {
 void cancel(session& s, const std::string& job, core::unix_ms time = 0) {
   core::cancellation what{job, job.substr(0, job.rfind('/')), 1, "{\"line\":1,\"state\":\"cancelled\"}\n"};
   what.not_before = time;
-  what.is_copy = time != 0;
+  what.is_copy = what.is_exact = time != 0;
   session::must(std::get<1>(s.wait<std::vector<core::cancel_outcome>, core::maybe_failure>(
       [&](auto then) { s.transport().control().cancel({what}, then); })));
 }

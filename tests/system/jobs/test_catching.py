@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 import uuid
+from urllib.parse import urlsplit
 
 import leveret
 import psycopg
@@ -14,6 +15,7 @@ from leveret._admin.jobs.diagnose import why
 from leveret._admin.jobs.search import Filter
 from leveret._tasks.publishing import connection_of
 from support.processes import PATIENCE, until
+from support.proxy import ProxyProcess
 
 
 @pytest.fixture(params=["sqlite", "postgresql", "rabbitmq"])
@@ -109,3 +111,33 @@ def test_a_worker_without_a_sql_store_refuses_such_a_task(node):
     site = Site(node.add_vhost(uuid.uuid4().hex))
     with site.app, pytest.raises(leveret.Unsupported, match='catch_cancel of "ingest"'), site.app.worker():
         pass
+
+
+@pytest.mark.parametrize("url", ["rabbitmq"], indirect=True)
+def test_a_cancellation_that_comes_from_the_store_and_later_from_rabbitmq_is_caught_once(url):
+    undos, go, port = [], threading.Event(), urlsplit(url).port
+
+    def book():
+        try:
+            leveret.current_job().receive("decision")
+        except leveret.JobCancelled:
+            undos.append("begins")
+            go.wait(PATIENCE)
+            raise OSError from None
+
+    with ProxyProcess(port) as proxy, leveret.App(url) as app:
+        far = leveret.App(url.replace(f":{port}", f":{proxy.port}"))
+        far.task(name="book", catch_cancel=True, max_retries=0)(book)
+        far.task(name="later")(lambda: None)
+        with far, far.worker(threads=2, log_level="error"):
+            job = app.send_task("book", queue="default")
+            until(lambda: any(app.jobs(state="parked")), "it waits")
+            proxy.tell("delay 0.5 1")
+            job.cancel()
+            until(lambda: bool(undos), "the undo begins")
+            app.send_task("later", queue="default").result(PATIENCE)
+            proxy.tell("delay 0 0")
+            go.set()
+            with pytest.raises(leveret.JobDead):
+                job.result(PATIENCE)
+    assert undos == ["begins"]

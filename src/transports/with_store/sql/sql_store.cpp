@@ -131,8 +131,14 @@ class sql_store_transport final : public forwarding_transport, parts::gate_store
     sql_->store.release(std::move(parts[kFromStore]), answer.of(kFromStore));
   }
 
-  // The broker comes first: the store lets parked jobs out, and they must not run.
+  // The broker comes first: the store lets parked jobs out, and they must not run. Both get the same time, or a job
+  // that catches its cancellation could take them for two.
   void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) override {
+    const unix_ms now = calls_->events().wall();
+    for (cancellation& job : jobs) {
+      job.not_before = job.time_at(now);
+      job.is_exact = true;
+    }
     std::vector<cancellation> copies = jobs;
     for (cancellation& copy : copies) copy.is_copy = true;
     broker_->control().cancel(std::move(jobs), [this, copies = std::move(copies), then = std::move(then)](
