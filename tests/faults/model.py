@@ -157,11 +157,13 @@ def parse() -> argparse.Namespace:
     )
     parser.add_argument("--with", dest="action", choices=ACTIONS, metavar="ACTION", help="only days with this action")
     parser.add_argument("--repeat", type=int, default=1, help="how often each day is lived through")
-    parser.add_argument("--parallel", type=int, default=4 * len(os.sched_getaffinity(0)), help="days side by side")
+    parser.add_argument("--parallel", type=int, help="days side by side; by default 4 for each core, with --deploy 2")
     parser.add_argument("--slack", type=float, default=SLACK, help="seconds by which a busy machine may be late")
     parser.add_argument("--in", dest="inside", nargs=2, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     arguments.setups = arguments.setups or REAL_SETUPS
+    # With more, the shared RabbitMQ node takes over 5 s for what Leveret expects of it within that time.
+    arguments.parallel = arguments.parallel or (2 if arguments.deploy else 4) * len(os.sched_getaffinity(0))
     if unknown := {*arguments.setups} - {*REAL_SETUPS}:
         parser.error(f"there is no set-up {unknown.pop()}: use {', '.join(REAL_SETUPS)}")
     return arguments
