@@ -551,7 +551,7 @@ TEST_P(gate_times, the_copy_of_a_cancellation_keeps_its_time_and_frees_no_id) {
   p.since = core::wall_clock_now() - 10;
   park(s, {p});
   core::cancellation copy = cancellation_of(p.job);
-  copy.is_copy = true;
+  copy.is_copy = copy.is_exact = true;
   copy.not_before = p.since - 1;
   EXPECT_EQ(cancel_job(s, copy), core::cancel_outcome::asked);
   copy.not_before = p.since;
