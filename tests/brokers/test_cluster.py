@@ -118,7 +118,8 @@ def test_a_node_that_leads_some_of_the_shards_is_killed(cluster: RabbitCluster, 
     assert load.wait_runs() < 30
     victim.start()
     load.wait_runs()
-    assert all(load.broker.stats(name)["consumers"] == 2 for name in names), "both workers take from every shard"
+    # For some seconds, RabbitMQ also counts the consumers that were on the killed node.
+    until(lambda: all(load.broker.consumers(name) == 2 for name in names), "both workers take from every shard")
 
 
 def test_the_majority_is_lost_and_comes_back(cluster: RabbitCluster, load: Load) -> None:
