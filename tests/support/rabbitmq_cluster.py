@@ -9,6 +9,7 @@ import re
 from typing import TYPE_CHECKING, Self
 
 from .ports import free_port
+from .processes import until
 from .rabbitmq_node import RabbitNode
 
 if TYPE_CHECKING:
@@ -82,9 +83,21 @@ class RabbitCluster:
     def keep_only_replica(self, vhost: str, stream: str, node: RabbitNode) -> None:
         """Delete the replicas that the two other nodes have of a stream."""
         for other in self.others(node):
-            node.ctl(
-                "eval", f'ok = rabbit_stream_queue:delete_replica(<<"{vhost}">>, <<"{stream}">>, \'{other.name}\').'
-            )
+            self._delete_replica(vhost, stream, other, asked=node)
+
+    @staticmethod
+    def _delete_replica(vhost: str, stream: str, node: RabbitNode, asked: RabbitNode) -> None:
+        """Delete a replica, and wait until the stream runs again.
+
+        If another one is deleted sooner, the stream can stay without a writer (rabbitmq-server issue 16822). RabbitMQ
+        updates its list of the stream's nodes when there is a new writer.
+        """
+        asked.ctl("eval", f'ok = rabbit_stream_queue:delete_replica(<<"{vhost}">>, <<"{stream}">>, \'{node.name}\').')
+        nodes = (
+            f'{{ok, Queue}} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"{vhost}">>, queue, <<"{stream}">>)), '
+            "maps:get(nodes, amqqueue:get_type_state(Queue))."
+        )
+        until(lambda: node.name not in asked.ctl("eval", nodes), f"{stream} runs without {node.name}")
 
     def cut_off(self, node: RabbitNode) -> None:
         """Disconnect a node from the other two, as a network partition would. Its clients still reach it."""
