@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 import os
 import sqlite3
-import threading
 import time
 import zlib
 from contextlib import contextmanager, suppress
@@ -25,6 +24,7 @@ from leveret import _core
 from leveret._admin.brokers import is_in_process
 from leveret._admin.jobs.causes import VARIES, cause_of
 from leveret._base.queue_names import is_notice
+from leveret.dashboard.fork_lock import fork_lock
 from leveret.dashboard.health import Recent
 
 if TYPE_CHECKING:
@@ -181,13 +181,12 @@ class History:
         self._path = path
         self._process = os.getpid()
         self._of_parent: sqlite3.Connection | None = None
-        self._lock = threading.Lock()
         self._trimmed = 0
         try:
             if path is not None:
                 path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             self._db = self._open()
-            with _closed_on_error(self._db), self._transaction():
+            with fork_lock(), _closed_on_error(self._db), self._transaction():
                 version = self._db.execute("PRAGMA user_version").fetchone()[0]
                 tables = self._db.execute("SELECT count(*) FROM sqlite_schema").fetchone()[0]
                 if version == 0 and tables == 0:
@@ -201,18 +200,19 @@ class History:
             raise ValueError(f"cannot keep the history in {path}: {error}; name another file by --history") from None
 
     def _open(self) -> sqlite3.Connection:
-        db = sqlite3.connect(self._path or ":memory:", timeout=_PATIENCE, isolation_level=None, check_same_thread=False)
-        with _closed_on_error(db):
-            db.execute("PRAGMA journal_mode = WAL")
-            db.execute("PRAGMA synchronous = NORMAL")
-            db.execute("PRAGMA secure_delete = ON")
+        file = self._path or ":memory:"
+        with fork_lock():
+            db = sqlite3.connect(file, timeout=_PATIENCE, isolation_level=None, check_same_thread=False)
+            with _closed_on_error(db):
+                db.execute("PRAGMA journal_mode = WAL")
+                db.execute("PRAGMA synchronous = NORMAL")
+                db.execute("PRAGMA secure_delete = ON")
         return db
 
     def notice_fork(self) -> None:
         """Open the file again in a child process. SQLite must not use, or close, a connection of its parent."""
         if self._process != os.getpid():
             self._process = os.getpid()
-            self._lock = threading.Lock()
             self._of_parent, self._db = self._db, self._open()
 
     @contextmanager
@@ -223,14 +223,14 @@ class History:
 
     def close(self) -> None:
         """Close the file."""
-        with self._lock:
+        with fork_lock():
             self._db.close()
 
     # ---- writing ----
 
     def add(self, workers: Iterable[WorkerReport], waiting: int, now: int) -> None:
         """Note what workers have done since their last reports, and how many jobs wait. `now` is in ms since 1970."""
-        with self._lock, self._transaction():
+        with fork_lock(), self._transaction():
             for worker in workers:
                 if worker.measures:
                     self._add_worker(worker, now)
@@ -339,7 +339,7 @@ class History:
 
     def erase(self, jobs: Iterable[str]) -> None:
         """Remove the ids and errors of jobs. A cause stays only if a job that is not among them has it too."""
-        with self._lock:
+        with fork_lock():
             with self._transaction():
                 self._db.execute("CREATE TEMP TABLE IF NOT EXISTS erased(job TEXT PRIMARY KEY)")
                 self._db.executemany("INSERT OR IGNORE INTO erased VALUES(?)", ((job,) for job in jobs))
@@ -349,13 +349,13 @@ class History:
 
     def note_erasure(self, last: str) -> None:
         """Note that the file has followed an erasure at the broker."""
-        with self._lock:
+        with fork_lock():
             self._db.execute("INSERT OR REPLACE INTO erasure VALUES(1, ?)", (last,))
 
     # ---- reading ----
 
     def _read(self, query: str, *values: Any) -> list[Any]:
-        with self._lock:
+        with fork_lock():
             return self._db.execute(query, values).fetchall()
 
     def last_erasure(self) -> str:

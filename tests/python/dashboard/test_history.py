@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING, Any
 
@@ -10,6 +12,7 @@ import pytest
 from leveret._admin.queues.workers import WorkerReport
 from leveret.dashboard.health import health
 from leveret.dashboard.history import BOUNDS, SPANS, History, open_history, percentile
+from support.processes import PATIENCE
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -240,3 +243,34 @@ def test_a_task_with_many_kinds_of_errors_does_not_hide_the_failure_of_another(o
     history.add([report("a", NOON, NOON + 5000, 0, failures=failures)], 0, NOON + 5000)
     found = history.failures(SPANS["hour"], NOON + 5000)
     assert (found[0]["task"], found[0]["count"], len(found)) == ("quiet", 2, 51)
+
+
+FORKS_IN_A_WRITE = """
+import os, pathlib, sys, threading
+from leveret.dashboard.history import History
+
+history = History(pathlib.Path(sys.argv[1]))
+writing, forking = threading.Event(), threading.Event()
+
+def reports():
+    writing.set()
+    forking.wait()
+    yield from ()
+
+threading.Thread(target=history.add, args=(reports(), 1, 0)).start()
+writing.wait()
+os.register_at_fork(before=forking.set)  # the last hook runs first
+child = os.fork()
+if not child:
+    history.notice_fork()
+    history.add([], 1, 0)
+    os._exit(0)
+history.add([], 1, 0)
+sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+"""
+
+
+def test_a_fork_waits_for_a_thread_that_writes_the_history(tmp_path: Path) -> None:
+    command = [sys.executable, "-W", "ignore", "-c", FORKS_IN_A_WRITE, tmp_path / "h.db"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
