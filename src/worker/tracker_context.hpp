@@ -36,7 +36,8 @@ struct tracker_settings {
   std::chrono::milliseconds remote_patience{200};
   /// How long a job may wait here behind long jobs while other workers are busy too, if it can return to its place.
   std::chrono::milliseconds long_job{2'000};
-  /// If the broker has a delivery timeout, no message waits here longer than this.
+  /// If the broker has a delivery timeout, no message waits here longer than this. Nor does a large one for a free
+  /// thread to start it, if another worker is free.
   std::chrono::milliseconds most_waiting{10'000};
   std::chrono::milliseconds burst_check{50};
   std::chrono::milliseconds remote_burst_check{250};

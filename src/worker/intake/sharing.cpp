@@ -152,6 +152,8 @@ void sharing::tick_threads() {
     }
     if (!a.starts_jobs() || a.queue->ordered || !a.running->has_unstarted()) continue;
     again = true;
+    // A free thread reads a large message before it starts the job. The next worker would need as long.
+    if (free && a.queue->large && now - a.since < c_.settings.most_waiting) continue;
     // If the queue is throttled, messages that have just arrived are returned too.
     if (now - a.since < c_.patience && !a.queue->throttled) continue;
     if (a.unstarted == unstarted_jobs::wait_for_turn && threads_go_on && !a.running->started()) continue;

@@ -55,6 +55,7 @@ struct plan {
   std::vector<std::string> more_queues;
   milliseconds time{0};         // of every attempt; 0: as the dice say
   milliseconds end_noticed{0};  // so long after a message's last job, as with a pool of processes
+  milliseconds reading{0};      // before a free thread takes a message's first job
   std::uint32_t threads = 1;
   window held;
   std::size_t workers = 1;
@@ -107,10 +108,10 @@ class timed_pool final : public pool {
     }
     auto w = std::make_shared<thread_work>(std::move(d), threads(), loop_, std::move(on_ended));
     works_.push_back(w);
-    for (std::uint32_t i = 0; i < threads(); ++i) {
-      if (!idle_[i]) continue;
-      idle_[i] = false;
-      loop_.post([this, i] { next(i, nullptr); });
+    if (plan_.reading.count() > 0) {
+      loop_.after(plan_.reading, [this] { wake(); });
+    } else {
+      wake();
     }
     return w;
   }
@@ -124,6 +125,14 @@ class timed_pool final : public pool {
   [[nodiscard]] std::uint64_t running() const noexcept { return running_; }
 
  private:
+  void wake() {
+    for (std::uint32_t i = 0; i < threads(); ++i) {
+      if (!idle_[i]) continue;
+      idle_[i] = false;
+      loop_.post([this, i] { next(i, nullptr); });
+    }
+  }
+
   void next(std::uint32_t thread, std::shared_ptr<thread_work> current) {
     for (;;) {
       if (current == nullptr) {

@@ -96,6 +96,22 @@ class slow_jobs : public testing::TestWithParam<bool> {
     l.run_until_idle();
   }
 
+  /// The worker gets a large job, and then another worker becomes free.
+  void send_large_job() {
+    message m;
+    m.id = "large";
+    m.queue = large_queue(kQueue);
+    m.data = body("{\"task\":\"ok\",\"retry_count\":0}\n");
+    m.jobs = 1;
+    decisions->find_priorities({m.queue});
+    l.advance(seconds(1));
+    other->publish({m}, l.now() + seconds(1), [](const std::vector<publish_outcome>&) {});
+    l.advance(milliseconds(100));
+    subscriber events;
+    events.on_delivery = [this](const delivery&) { ++passed_on; };
+    other->subscribe(m.queue, {}, std::move(events));
+  }
+
   void run_first_jobs() {
     send(kThreads);
     l.advance(seconds(2));
@@ -114,6 +130,7 @@ class slow_jobs : public testing::TestWithParam<bool> {
   timed_pool threads{kThreads, l, with_tasks(), chance, jobs, [] {}};
   std::unique_ptr<tracker> decisions;
   int sent = 0;
+  int passed_on = 0;  ///< large jobs
 
  private:
   run_settings& with_tasks() {
@@ -195,6 +212,21 @@ TEST_P(slow_jobs, leave_their_message_in_one_step_when_the_backlog_ends) {
   other->resize(busy, {});
   l.advance(milliseconds(300));
   EXPECT_EQ(broker.splits, std::vector<std::size_t>{50 - 3 * kThreads});
+}
+
+TEST_P(slow_jobs, a_large_job_stays_while_a_free_thread_reads_it) {
+  jobs.reading = seconds(5);
+  send_large_job();
+  l.advance(seconds(7));
+  EXPECT_EQ(threads.ran, 1u);
+  EXPECT_EQ(passed_on, 0);
+}
+
+TEST_P(slow_jobs, a_large_job_leaves_a_free_thread_that_does_not_start_it) {
+  jobs.reading = seconds(60);
+  send_large_job();
+  l.advance(seconds(12));
+  EXPECT_EQ(passed_on, 1);
 }
 
 INSTANTIATE_TEST_SUITE_P(pushed_or_not, slow_jobs, testing::Bool());
