@@ -26,6 +26,7 @@
 | cut off | the same, when one worker loses a server | `worker`, `part`; `notice`: seconds until that must be noticed |
 | pulse | the day, up to four times a second | `healthy`: the processes of each such worker; `paused`: queues |
 | quarantine | the day, from a worker's log | `line` |
+| refused | the day, from the log of a worker that has made a job dead instead of starting it again | |
 | restless | the day, if it has waited in vain for a rest | |
 | rest | the day, while no job moves | `counts`, `permits`; `alive`: processes; `last`: whether the day is over |
 

@@ -59,7 +59,7 @@ def _ready_times(life: Life) -> Iterator[tuple[float, float]]:
     if _NOT_READY & {*life.planned.features} or "task" in options:  # deploy_rules.py has the tasks that change
         return
     gone = [life.planned.time + options.get("expires", math.inf), *(each.time for each in life.actions)]
-    end = min(gone + [time for time, _, _ in life.ends])
+    end = min(gone + [time for time, _, _ in life.ends] + [each.time for each in life.entries["refused"]])
     if life.starts_once and "sql" in life.story.day.has:  # it stays with a worker that has just stored its begin
         cuts = (cut.time for cut in life.story.others["cut off"] if cut.part == "store")
         end = min([end, *(time for time in cuts if life.planned.time < time)])

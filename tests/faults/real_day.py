@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import threading
 import time
 from contextlib import ExitStack, contextmanager
+from datetime import datetime
 from functools import cached_property
 from random import Random
 from typing import TYPE_CHECKING, Any
@@ -48,6 +50,7 @@ QUIET = 0.4
 RESTLESS = 150.0
 """Seconds without a planned run after which the jobs that still run go round in circles."""
 ASKS_EVERY = 0.1
+_REFUSED = re.compile(r"^(\S+Z) warning job_dead job=(\S+) .* allows no second start", re.MULTILINE)
 STARTED = "  stop "
 """Of the last line that a worker prints before it takes jobs."""
 
@@ -133,8 +136,19 @@ class RealDay(Day):
             time.sleep(1)
 
     def story(self) -> Story:
-        """Add the pulses."""
-        return Story(sorted([*self.pulses, *self.ledger.read()], key=lambda entry: entry.time))
+        """Add the pulses, and the starts that workers have refused."""
+        noted = self.ledger.read()
+        return Story(sorted([*self.pulses, *noted, *self._refusals(noted)], key=lambda entry: entry.time))
+
+    def _refusals(self, noted: list[Entry]) -> Iterator[Entry]:
+        """Only a log tells when a job has died without a run, if no sender waits for it."""
+        names = {entry.id: entry.job for entry in noted if entry.what == "sent"}
+        offset = time.time() - time.monotonic()
+        for log in [*self._logs.values()]:
+            for stamp, job_id in _REFUSED.findall(log.read_text()):
+                if job_id in names:
+                    refused = datetime.fromisoformat(stamp).timestamp() - offset
+                    yield Entry(time=refused, what="refused", job=names[job_id])
 
     def _pulse_all_day(self) -> None:
         """Each pulse needs the processor and the disk, so it is late when workers and servers are."""

@@ -211,6 +211,7 @@ GOOD = {
     "an undo after the last retry": Book().send("catch").run("raised").run("raised", 1).do("cancel").run("undone"),
     "a parent without its child": Book().parked_parent().do("cancel").saw("cancelled", "parent"),
     "an expiry": Book().send(expires=1).saw("expired"),
+    "a death that is seen late": Book().send("payment").fault().note("refused").pulses(60).saw("dead"),
     "a short wait": Book().send().pulses(10).run().pulses(20),
     "a wait on a busy machine": Book().send().pulses(30, late=1).run(),
     "a wait for a busy worker": Book().send(job="b").begin(worker=2).send().pulses(20).run(),
@@ -312,6 +313,7 @@ BROKEN = {
     "repeated for another worker's outage": (1, Book().send().run().fault("outage", spared=[1]).run()),
     "waits beside an idle worker": (9, Book().send().pulses(11, "another queue").run()),
     "waits on a busy machine too": (9, Book().send().pulses(60, late=1)),
+    "waits for its death": (9, Book().send("payment").fault().pulses(60).note("refused").saw("dead")),
     "a retry waits": (9, Book().send().run("raised").pulses(11).run(attempt=1)),
     "waits long after an outage": (9, Book().send().fault("outage").pulses(41).run()),
     "waits through a partial outage": (
