@@ -310,6 +310,8 @@ inline_worker::inline_worker(inline_worker_options options, const registry& task
   s.paused = std::make_unique<pauses>(*s.broker, s.events,
                                       [&s](const std::set<std::string>& queues) { s.decisions->set_paused(queues); });
   s.paused->on_priorities([&s](std::set<std::string> queues) { s.decisions->find_priorities(std::move(queues)); });
+  s.broker->control().watch_cancelled([&s](const cancelled_job& job) { s.decisions->hear_of_cancellation(job); },
+                                      [](const maybe_failure&) {});
   std::optional<maybe_failure> ready;
   s.events.post([&s, &ready] {
     s.paused->look([&s, &ready](const maybe_failure&) {

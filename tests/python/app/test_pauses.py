@@ -33,3 +33,19 @@ def test_an_engine_sees_pauses_and_its_clock_ends_them() -> None:
         assert engine.advance(30).succeeded == 0
         assert engine.advance(60).succeeded == 1
     assert ran == [1, 2]
+
+
+def test_an_engine_takes_a_cancelled_job_with_a_permit_out_of_a_paused_queue() -> None:
+    app = leveret.App()
+    call = app.task(name="call", limit=leveret.at_most(1, per=60))(lambda: None)
+    with Engine(app) as engine:
+        _, second = call.send_many([()] * 2)
+        assert engine.run_until_idle().succeeded == 1
+        app.pause("default")
+        engine.advance(120)
+        client = connection_of(app).client()
+        assert client.stats("default.with-permit")[0]["ready_jobs"] == 1
+        second.cancel()
+        engine.advance(2)
+        assert client.stats("default.with-permit")[0]["ready_jobs"] == 0
+        assert second.state() == "cancelled"
