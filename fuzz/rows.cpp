@@ -108,7 +108,6 @@ struct file {
     at.how = durability::normal;
     prepare_file(at);
     store_options options;
-    options.seed = 1;
     {
       store made(at, options);
       check(made.begin(false));

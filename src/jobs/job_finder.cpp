@@ -32,6 +32,7 @@ struct sought_job {
   std::string_view line;  ///< in `message`
   std::string dead_record;
   unix_ms cancelled = 0;
+  std::int64_t cancellation = 0;  ///< its `cancelled_job::number`
   bool is_terminated = false;
 
   /// Whether the message has this job, and not an earlier one with its id.
@@ -39,6 +40,10 @@ struct sought_job {
   [[nodiscard]] bool is_open() const { return !is_finished(view.state) && !is_placed(); }
   [[nodiscard]] bool is_held() const { return view.message && view.message->state == message_state::running; }
   [[nodiscard]] bool is_cancelled() const { return cancelled != 0 && cancelled >= id_since(view.line); }
+  /// Whether a worker has got the job's message before its cancellation, and so may have started it.
+  [[nodiscard]] bool may_have_started() const {
+    return is_held() && (view.message->taken_after == 0 || view.message->taken_after < cancellation);
+  }
 };
 
 /// The jobs of a held message that, by its worker's last report, have not started.
@@ -144,6 +149,7 @@ class look_up {
     for (const cancelled_job& cancelled : found.cancelled) {
       if (sought_job* job = sought(cancelled.id)) {
         job->cancelled = cancelled.time;
+        job->cancellation = cancelled.number;
         job->is_terminated = cancelled.terminate;
       }
     }
@@ -257,7 +263,9 @@ class look_up {
     view.queue = message.msg.queue;
     view.due = message.msg.due;
     view.finished = 0;
-    if (!job.is_held() && job.is_cancelled() && !may_end_as_crashed(message.msg)) view.state = job_state::cancelled;
+    if (job.is_cancelled() && !job.may_have_started() && !may_end_as_crashed(message.msg)) {
+      view.state = job_state::cancelled;
+    }
   }
 
   /// A purge cannot read an ordered queue that has a consumer, so it may have removed a job without a trace. The fact
@@ -307,7 +315,8 @@ class look_up {
   void add_starts() {
     std::vector<sought_job*> held;
     for (auto& [id, job] : jobs_) {
-      if (job.is_held() && job.view.started == 0 && (how_.starts || job.is_cancelled())) held.push_back(&job);
+      if (!job.is_held() || job.view.state == job_state::cancelled) continue;
+      if (job.view.started == 0 && (how_.starts || job.is_cancelled())) held.push_back(&job);
     }
     if (held.empty()) return;
     const std::vector<live_worker> workers = live_workers(broker());
@@ -337,7 +346,7 @@ class look_up {
     }
   }
 
-  /// Whether a worker has got the job's own message, perhaps only now, and did not run it well after its cancellation.
+  /// Whether a worker has the job's own message, and did not run it well after its cancellation.
   static bool is_dropped(const sought_job& job, const std::vector<live_worker>& workers) {
     if (!job.is_cancelled() || job.view.reported_start != 0 || job.view.message->msg.jobs != 1) return false;
     return std::any_of(workers.begin(), workers.end(), [&job](const live_worker& worker) {

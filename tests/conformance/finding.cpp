@@ -1,4 +1,5 @@
 // Finding messages in all queues, ending jobs that wait, and reading and erasing records.
+#include <algorithm>
 #include <map>
 
 #include "conformance/fixture.hpp"
@@ -137,6 +138,32 @@ TEST_P(finding, dead_records_and_cancellations_are_found_without_their_queue) {
   EXPECT_EQ(found.cancelled[0].id, job);
   EXPECT_GE(found.cancelled[0].time, before);
   EXPECT_LE(found.cancelled[0].time, core::wall_clock_now());
+}
+
+TEST_P(finding, a_held_message_tells_which_cancellations_came_before_it_was_taken) {
+  side worker(broker());
+  side other(broker());
+  const std::string queue = declared(worker);
+  consumer c(worker, queue, {10, 32u << 20});
+  texts jobs;
+  texts ids;
+  // The worker's own cancellations too, because a SQLite transport numbers both from its reservations.
+  for (side* const canceller : {&other, &worker, &worker, &other, &other}) {
+    const message m = make_message(queue, "a\n");
+    other.must_publish({m});
+    ids.push_back(c.next().msg.id);
+    static_cast<void>(cancel_job(*canceller, cancellation_of(jobs.emplace_back(fresh_job()))));
+  }
+  const found_messages found = find(other, {jobs, ids});
+  ASSERT_EQ(found.messages.size(), ids.size());
+  ASSERT_EQ(found.cancelled.size(), jobs.size());
+  for (const core::browsed_message& held : found.messages) {
+    const auto taken = std::find(ids.begin(), ids.end(), held.msg.id) - ids.begin();
+    for (const core::cancelled_job& job : found.cancelled) {
+      const auto cancelled = std::find(jobs.begin(), jobs.end(), job.id) - jobs.begin();
+      EXPECT_EQ(job.number <= held.taken_after, cancelled < taken) << cancelled << " and " << taken;
+    }
+  }
 }
 
 TEST_P(finding, the_rest_of_a_message_keeps_its_place) {

@@ -182,7 +182,7 @@ void hand_out(broker& b, queue& q, unix_ms now) {
     ++q.running;
     connection& c = *to->owner;
     const delivery_token token = ++b.last_token;
-    c.leases.emplace(token, lease{take_ready(q), to, false});
+    c.leases.emplace(token, lease{take_ready(q), to, static_cast<std::int64_t>(b.cancelled.size())});
     c.call([&c, token] { deliver(c, token); });  // the outbox keeps c alive
   }
   if (q.delayed.empty() || q.delayed.begin()->first == kNeverDue) return;
@@ -355,14 +355,14 @@ void make_due_ready(broker& b, queue& q, unix_ms now) {
   }
 }
 
-std::vector<const message*> held_of(const broker& b, const queue& q) {
-  std::map<std::uint64_t, const message*> by_place;
+std::vector<const lease*> held_of(const broker& b, const queue& q) {
+  std::map<std::uint64_t, const lease*> by_place;
   for (auto each = b.holders.begin(); each != b.holders.end() && q.running > 0; ++each) {
     for (const auto& [token, held] : (*each)->leases) {
-      if (held.by->from == &q) by_place[held.what->place] = &held.what->msg;
+      if (held.by->from == &q) by_place[held.what->place] = &held;
     }
   }
-  std::vector<const message*> all;
+  std::vector<const lease*> all;
   all.reserve(by_place.size());
   for (const auto& each : by_place) all.push_back(each.second);
   return all;
@@ -380,7 +380,7 @@ queue_stats stats_of(broker& b, queue& q, unix_ms now) {
   s.delayed_jobs = 0;
   for (const auto& each : q.delayed) *s.delayed_jobs += each.second->parked == 0 ? each.second->msg.jobs : 0;
   s.held_jobs = 0;
-  for (const message* m : held_of(b, q)) *s.held_jobs += m->jobs;
+  for (const lease* held : held_of(b, q)) *s.held_jobs += held->what->msg.jobs;
   const auto dead = b.dead.find(q.name);
   s.dead = dead == b.dead.end() ? 0 : dead->second.size();
   s.consumers = q.consumers.size();

@@ -68,7 +68,8 @@ using subscription_ptr = std::shared_ptr<subscription>;
 struct lease {
   stored_ptr what;
   subscription_ptr by;
-  bool seen = false;  // on_delivery was called
+  std::int64_t taken_after = 0;  // the size of broker::cancelled at that time
+  bool seen = false;             // on_delivery was called
 };
 
 struct queue {
@@ -206,7 +207,7 @@ void store_result(connection& c, result_chunk chunk, unix_ms now, bool at_any_ra
 void remove_consumer(queue& q, const subscription& s);
 void make_due_ready(broker& b, queue& q, unix_ms now);
 // The messages of a queue that consumers have, in its order.
-[[nodiscard]] std::vector<const message*> held_of(const broker& b, const queue& q);
+[[nodiscard]] std::vector<const lease*> held_of(const broker& b, const queue& q);
 [[nodiscard]] queue_stats stats_of(broker& b, queue& q, unix_ms now);
 [[nodiscard]] message_page browse(broker& b, queue& q, const browse_query& query, std::uint64_t after, unix_ms now);
 [[nodiscard]] found_messages find_message(broker& b, const message_search& search, unix_ms now);

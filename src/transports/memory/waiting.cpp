@@ -59,8 +59,8 @@ found_messages find_message(broker& b, const message_search& search, unix_ms now
   };
   for (auto& [name, q] : b.queues) {
     make_due_ready(b, q, now);
-    for (const message* m : held_of(b, q)) {
-      if (is_sought(*m)) add(*m, message_state::running);
+    for (const lease* held : held_of(b, q)) {
+      if (is_sought(held->what->msg)) add(held->what->msg, message_state::running).taken_after = held->taken_after;
     }
     std::uint64_t before = 0;
     for (const auto& [place, s] : q.ready) {
@@ -83,9 +83,12 @@ found_messages find_message(broker& b, const message_search& search, unix_ms now
             [](const browse_entry& x, const browse_entry& y) { return std::stoull(x.cursor) < std::stoull(y.cursor); });
   for (const std::string& job : jobs) {
     if (b.cancelled_at.count(job) == 0) continue;
-    const bool terminate = std::any_of(b.cancelled.begin(), b.cancelled.end(),
-                                       [&job](const cancelled_job& each) { return each.terminate && each.id == job; });
-    found.cancelled.push_back({job, terminate, b.cancelled_at.at(job)});
+    cancelled_job& latest = found.cancelled.emplace_back(cancelled_job{job, false, b.cancelled_at.at(job)});
+    for (std::size_t i = 0; i < b.cancelled.size(); ++i) {
+      if (b.cancelled[i].id != job) continue;
+      latest.terminate = latest.terminate || b.cancelled[i].terminate;
+      latest.number = static_cast<std::int64_t>(i) + 1;
+    }
   }
   return found;
 }

@@ -35,6 +35,9 @@ struct browsed_message {
   bool holder_gone = false;      ///< that process has ended, and the next consumer gets the message
   message_state state = message_state::ready;  ///< set by `find_message`
   std::uint64_t cost_before = 0;               ///< parked: the permits that `jobs_before` need; 0 if unknown
+  /// Running, set by `find_message`: its holder knew the cancellations up to this `number` when it got the message. 0
+  /// if unknown.
+  std::int64_t taken_after = 0;
 };
 /// A page may have fewer entries than `limit` if bodies are large. `more` says whether other entries follow.
 struct message_page {

@@ -194,7 +194,11 @@ browsed_message read_found(const row& from) {
                                   : message_state::ready;
   (one.state == message_state::running ? one.holder_gone : one.more_before) = from.flag(10);
   if (!from.is_null(11)) one.jobs_before = from.count(11);
-  one.until = read_wait(from.text(12), {from.count(13), from.text(14), from.text(15)}, has_permits(from.text(12)));
+  if (one.state == message_state::running) {
+    one.taken_after = from.number(13);
+  } else {
+    one.until = read_wait(from.text(12), {from.count(13), from.text(14), from.text(15)}, has_permits(from.text(12)));
+  }
   one.holder = from.number(16);
   one.holder_name = from.text(17);
   return one;
@@ -294,7 +298,7 @@ void find_message(requests& server, const message_search& search, transport::rep
       } else if (each.view(9) == "dead") {
         found.dead.push_back({std::to_string(each.number(0)), each.text(2), each.text(1), each.text(8)});
       } else if (each.view(9) == "cancelled") {
-        found.cancelled.push_back({each.text(2), each.flag(10), each.number(4)});
+        found.cancelled.push_back({each.text(2), each.flag(10), each.number(4), each.number(0)});
       } else {
         count_place(db, each.number(0), found.messages.emplace_back(read_found(each)));
       }

@@ -82,6 +82,20 @@ def test_a_cancelled_job_that_its_worker_has_put_back_is_listed_as_cancelled(app
     assert [each.state for each in app.jobs(contains="1")] == [job.state()] == ["cancelled"]
 
 
+@pytest.mark.parametrize("app", ["postgresql"], indirect=True)
+@pytest.mark.parametrize(("taken_after", "state"), [(0, "running"), (6, "running"), (7, "cancelled"), (8, "cancelled")])
+def test_a_cancelled_job_is_running_only_if_its_worker_took_it_before(app, taken_after, state):
+    job = app.tasks["mail"].send(1)
+    url, _, schema = app.url.partition("?schema=")
+    with psycopg.connect(url, options=f"-csearch_path={schema}") as database:  # a worker drops it too soon to be seen
+        cancel = "INSERT INTO cancelled (id, n, time, terminate) VALUES (%s, 7, 1, false)"
+        database.execute(cancel, [job.id.encode()])
+        take = """WITH taken AS (DELETE FROM ready RETURNING *)
+                  INSERT INTO leased SELECT msg, 1, seq, jobs, bytes, 0, 0, false, queue, %s FROM taken"""
+        database.execute(take, [taken_after])
+    assert job.state() == state
+
+
 def test_finished_jobs_cannot_be_cancelled(app):
     with pytest.raises(ValueError, match="cannot cancel jobs that are dead"):
         cancel_matching(client(app), Filter(states=["dead"]), LATER)

@@ -214,7 +214,7 @@ def test_after_all_retentions_every_table_is_back_at_its_size(db, carrier, reque
         # One for the store's owner; the worker's own.
         sizes = {"state": 1, "schema_version": 1, "cleaning": 1, "counter": 3, "once": 1, "report": 2, "leader": 2}
         sizes["job_index"] = 1  # how far it has read
-        sizes |= {"migration": 6, "leveret_migration": 6}
+        sizes |= {"migration": 6, "leveret_migration": 7}
         return {table: found for table, found in rows.items() if len(found) > sizes.get(table, 0)}
 
     def is_clean_but_for_the_worker():

@@ -46,6 +46,10 @@ constexpr migration kMigrations[] = {
         "split rests",
 #include "transports/postgresql/sql/migrations/006_split_rests.sql"
     },
+    {
+        "leases after cancellations",
+#include "transports/postgresql/sql/migrations/007_leases_after_cancellations.sql"
+    },
 };
 constexpr const char* kSqlFiles[] = {
 #include "transports/postgresql/sql/waking.sql"

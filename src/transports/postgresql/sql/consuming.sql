@@ -242,8 +242,10 @@ BEGIN
         WHERE ctid = ANY (ARRAY(SELECT ctid FROM summed WHERE total <= t.bytes OR nth = 1 AND t.at_least_one))
         RETURNING *
       ), leases AS (
-        INSERT INTO leased (msg, owner, seq, jobs, bytes, returns, ordered, queue)
-        SELECT msg, me, seq, jobs, bytes, returns, t.family <> '', queue FROM taken
+        INSERT INTO leased (msg, owner, seq, jobs, bytes, returns, ordered, queue, taken_after)
+        SELECT msg, me, seq, jobs, bytes, returns, t.family <> '', queue,
+               coalesce((SELECT n FROM counter WHERE name = 'cancelled'), 0)
+        FROM taken
       )
       SELECT 'lease', number, msg, seq, bytes, returns FROM taken ORDER BY seq;
       SELECT seq INTO its_seq FROM ready WHERE queue = t.queue AND seq >= first ORDER BY seq LIMIT 1;

@@ -54,10 +54,11 @@ END $$;
 -- As message_index::find_message. The first columns are those of v1_bodies. `kind` is the state of a message, or:
 --
 --   dead       `msg` is the number of a dead job, and `data` its record
---   cancelled  `due` is the time of a cancellation, and `flag` its `terminate`
+--   cancelled  `msg` is the number of a cancellation, `due` its time, and `flag` its `terminate`
 --   more       `seek` has not read all messages
 --
--- For a running message, `flag` says that its holder is gone. For others, that counting has stopped at `jobs_before`.
+-- For a running message, `flag` says that its holder is gone, and `entries` is its `taken_after`. For others, `flag` says
+-- that counting has stopped at `jobs_before`.
 CREATE OR REPLACE FUNCTION v1_find_message(job_ids bytea[], message_ids bytea[], seek boolean, counts boolean)
 RETURNS TABLE (
   msg bigint, queue text, id bytea, reply bytea, due bigint, jobs bigint, priority bigint, headers bytea, data bytea,
@@ -69,6 +70,7 @@ DECLARE
   now bigint := now_ms();
   sought bigint[];
   holder bigint;
+  its_taken_after bigint;
   place bigint;
   d delayed;
 BEGIN
@@ -87,7 +89,7 @@ BEGIN
   END LOOP;
   kind := 'cancelled';
   data := NULL;
-  FOR id, due, flag IN SELECT c.id, c.time, c.terminate FROM cancelled c WHERE c.id = ANY (job_ids) LOOP
+  FOR msg, id, due, flag IN SELECT c.n, c.id, c.time, c.terminate FROM cancelled c WHERE c.id = ANY (job_ids) LOOP
     RETURN NEXT;
   END LOOP;
   sought := sought || ARRAY(SELECT b.msg FROM body b WHERE b.id = ANY (message_ids))
@@ -95,11 +97,12 @@ BEGIN
   FOR msg, queue, id, reply, due, jobs, priority, headers, data IN
     SELECT b.msg, b.queue, b.id, b.reply, b.due, b.jobs, b.priority, b.headers, b.data FROM body b WHERE b.msg = ANY (sought)
   LOOP
-    holder := (SELECT l.owner FROM leased l WHERE l.msg = v1_find_message.msg);
+    SELECT l.owner, l.taken_after INTO holder, its_taken_after FROM leased l WHERE l.msg = v1_find_message.msg;
     SELECT * INTO d FROM delayed x WHERE x.due = v1_find_message.due AND x.msg = v1_find_message.msg AND x.due > now;
     kind := CASE WHEN holder IS NOT NULL THEN 'running' WHEN d.parked THEN 'parked' WHEN NOT d.parked THEN 'delayed'
                  ELSE 'ready' END;
-    SELECT d.gate, d.entries, d.from_key, d.to_key, NULL INTO gate, entries, from_key, to_key, jobs_before;
+    SELECT d.gate, coalesce(its_taken_after, d.entries), d.from_key, d.to_key, NULL
+    INTO gate, entries, from_key, to_key, jobs_before;
     SELECT o.pid, o.name, o.session <> 0 AND NOT is_alive(o) INTO holder_pid, holder_name, flag
     FROM owner o WHERE o.owner = holder;
     IF counts AND kind = 'parked' THEN

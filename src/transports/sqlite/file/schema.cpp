@@ -121,6 +121,7 @@ constexpr named_sql kHot[] = {
     {"expired staged", sql::kExpiredStaged},
     {"drop staged", sql::kDropStaged},
     {"extend claim", sql::kExtendClaim},
+    {"last cancelled", sql::kLastCancelled},
     {"cancelled until", sql::kCancelledUntil},
     {"drop claim of job", sql::kDropClaimOfJob},
 };

@@ -14,7 +14,9 @@
 ///     queue      name and counts. Every transaction that changes a count updates it, so statistics read a single row
 ///     ready      (queue, seq): the queue's order
 ///     delayed    (due, msg)
-///     leased     (owner, msg): `lease` is the fencing token, which a settlement must name
+///     leased     (owner, msg): `lease` is the fencing token, which a settlement must name. It comes from the counter,
+///                and is greater than the `n` of exactly the earlier cancellations. Earlier releases choose it at
+///                random
 ///     body       msg; `id` is unique in its queue while the message exists, so sending it again has no effect
 ///     result     n; by reply address in order of n, by message id, and by `expires`. Records are here too
 ///     dead       n; by queue in order of n, and by job id
@@ -124,6 +126,9 @@ inline constexpr const char* kMoreDelayedJobs =
     "SELECT queue, sum(jobs - 1) FROM delayed WHERE queue BETWEEN ?1 AND ?2 AND jobs > 1 GROUP BY 1";
 inline constexpr const char* kWhereIs = "SELECT msg, queue, jobs, reply, due FROM body WHERE id = ?1";
 inline constexpr const char* kIsLeased = "SELECT 1 FROM leased WHERE msg = ?1";
+// A random token is almost never so small.
+inline constexpr const char* kCountedLease =
+    "SELECT lease FROM leased WHERE msg = ?1 AND lease <= (SELECT seq FROM state WHERE one = 1)";
 inline constexpr const char* kReadyPlace = "SELECT seq FROM ready WHERE queue = ?1 AND seq = ?2 AND msg = ?2";
 inline constexpr const char* kHolderOf =
     "SELECT o.pid, o.boot, o.bell, o.slot, o.nonce FROM leased l JOIN owner o USING(owner) WHERE l.msg = ?1";
@@ -141,6 +146,7 @@ inline constexpr const char* kAddCancelled =
     "SET expires = max(expires, ?3), terminate = max(terminate, ?4), n = ?1";
 inline constexpr const char* kCancelledAfter =
     "SELECT n, id, terminate, expires FROM cancelled WHERE n > ?1 ORDER BY n LIMIT ?2";
+inline constexpr const char* kLastCancelled = "SELECT coalesce(max(n), 0) FROM cancelled";
 inline constexpr const char* kCancelledUntil = "SELECT expires FROM cancelled WHERE id = ?1";
 inline constexpr const char* kSetReport =
     "INSERT INTO report(kind, id, time, expires, body) VALUES(?1, ?2, ?3, ?4, ?5) "

@@ -37,8 +37,7 @@ store::store(const location& at, store_options options)
     : db_(open_database(at, options.patience_ms)),
       second_(open_second(at)),
       options_(std::move(options)),
-      boot_(os::boot_id()),
-      random_(options_.seed != 0 ? options_.seed : std::random_device()()) {
+      boot_(os::boot_id()) {
   db_.busy_timeout(kReadPatienceMs);
   db_.count_wal_pages();
   page_size_ = db_.integer("PRAGMA page_size");
@@ -103,6 +102,7 @@ store::store(const location& at, store_options options)
       {&drop_one_ready_, sql::kDropOneReady},
       {&add_cancelled_, sql::kAddCancelled},
       {&cancelled_after_, sql::kCancelledAfter},
+      {&last_cancelled_, sql::kLastCancelled},
       {&cancelled_until_, sql::kCancelledUntil},
       {&set_report_, sql::kSetReport},
       {&reports_, sql::kReports},
@@ -190,7 +190,7 @@ void store::rollback() noexcept {
   gates_.end_transaction(true);
   tallies_.clear();
   state_loaded_ = state_changed_ = false;
-  seq_ = seq_end_ = -1;  // the reservation may have been rolled back too
+  seq_ = seq_end_ = token_ = token_end_ = -1;  // the reservations may have been rolled back too
   queues_.clear();
   check_disk_again();
   rings_ = 0;
@@ -294,6 +294,14 @@ std::int64_t store::last_seq() {
   seq_ = seq_end_;
   reserve();
   return last;
+}
+
+std::int64_t store::next_token() {
+  if (token_ == token_end_) {
+    token_ = last_seq();
+    seq_ = token_end_ = seq_end_;
+  }
+  return ++token_;
 }
 
 void store::reserve() {
@@ -430,15 +438,15 @@ std::vector<lease> store::lease_messages(owner_key owner, queue_key queue, std::
         break;
       }
       taken += static_cast<std::uint64_t>(l.bytes);
-      // Random instead of counted, so that leasing a message need not write the state row.
-      l.number = static_cast<std::int64_t>(random_() >> 1);
       out.push_back(l);
     }
   }
   if (out.empty()) return out;
   drop_ready_.run(queue, out.back().seq);
   tally& t = tallies_[queue];
-  for (const lease& l : out) {
+  if (rows last = last_cancelled_.query(); last.next() && last.integer(0) > token_) token_ = token_end_;
+  for (lease& l : out) {
+    l.number = next_token();
     add_lease_.run(owner, l.msg, l.number, queue, l.seq, l.jobs, l.bytes, l.returns);
     --t.ready;
     t.ready_jobs -= l.jobs;

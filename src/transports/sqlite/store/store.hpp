@@ -7,7 +7,6 @@
 #include <cstdint>
 #include <map>
 #include <optional>
-#include <random>
 #include <set>
 #include <string>
 #include <unordered_map>
@@ -52,7 +51,6 @@ struct store_options {
   std::chrono::seconds record_ttl{86'400};
   std::uint64_t result_cap_bytes = 1ull << 30;
   std::string client_name;
-  std::uint64_t seed = 0;
   int patience_ms = 5000;  ///< for other processes while opening the file
 };
 
@@ -288,6 +286,9 @@ class store {
   std::int64_t next_seq();
   /// The last number that any process has used. Every later number, of any process, is greater.
   std::int64_t last_seq();
+  /// A fencing token. Tokens have a reservation of their own, which outlasts those of other processes, so that leasing
+  /// a message rarely writes the state row.
+  std::int64_t next_token();
   void reserve();
   void return_row(const lease& l, bool charge);
   void know(const std::string& name, queue_key queue);
@@ -311,7 +312,6 @@ class store {
   connection second_;
   store_options options_;
   std::string boot_;
-  std::mt19937_64 random_;
   bool synced_ = true;  // the current value of PRAGMA synchronous
   bool committing_ = false;
   bool log_doubtful_ = false;  // an fsync has failed, and the log was not renewed since
@@ -332,6 +332,9 @@ class store {
   // This store may use the numbers above seq_ up to seq_end_, as long as the file also has seq_end_. -1: none.
   std::int64_t seq_ = -1;
   std::int64_t seq_end_ = -1;
+  // It may use those above token_ up to token_end_ for leases, until a cancellation has a greater number.
+  std::int64_t token_ = -1;
+  std::int64_t token_end_ = -1;
   std::int64_t result_bytes_ = 0;
   std::map<queue_key, tally> tallies_;
 
@@ -350,7 +353,7 @@ class store {
   statement drop_consumers_of_, consumers_, all_queues_, one_queue_, held_jobs_, more_delayed_jobs_, due_jobs_;
   statement where_is_, is_leased_, ready_place_, ready_search_, drop_one_ready_, add_cancelled_, cancelled_after_;
   statement set_report_, reports_, one_report_, ready_after_, delayed_of_;
-  statement leased_after_, queue_name_, cancelled_until_;
+  statement leased_after_, queue_name_, last_cancelled_, cancelled_until_;
   statement holder_, add_claim_, change_claim_, drop_claim_, drop_claim_of_job_, trim_claims_, headers_;
   statement set_fact_, has_fact_, facts_after_, last_fact_, forgotten_fact_, removed_fact_, forget_facts_;
   statement leader_, set_leader_, drop_leader_;

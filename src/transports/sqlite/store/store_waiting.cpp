@@ -52,20 +52,21 @@ found_messages store::find_message(const message_search& search, const seat& her
   }
   std::map<std::int64_t, browse_entry> dead;
   statement dead_of(db_, "SELECT n, (SELECT name FROM queue WHERE queue = dead.queue), record FROM dead WHERE id = ?1");
-  statement cancellation_of(db_, "SELECT terminate, expires FROM cancelled WHERE id = ?1");
+  statement cancellation_of(db_, "SELECT terminate, expires, n FROM cancelled WHERE id = ?1");
   for (const std::string& job : std::set<std::string>(search.jobs.begin(), search.jobs.end())) {
     for (const message_key msg : gates_.parked_of_job(job)) keys.insert(msg);
     for (rows r = dead_of.query(job); r.next();) {
       dead[r.integer(0)] = {std::to_string(r.integer(0)), job, std::string(r.text(1)), std::string(r.text(2))};
     }
     if (rows r = cancellation_of.query(job); r.next()) {
-      found.cancelled.push_back({job, r.integer(0) != 0, r.integer(1) - kCancelledTtl});
+      found.cancelled.push_back({job, r.integer(0) != 0, r.integer(1) - kCancelledTtl, r.integer(2)});
     }
   }
   for (auto& each : dead) found.dead.push_back(std::move(each.second));
   found.more = search.seek && seek(search.jobs, keys);
 
   statement queue_of(db_, "SELECT queue, (SELECT name FROM queue WHERE queue = body.queue) FROM body WHERE msg = ?1");
+  statement counted_lease(db_, sql::kCountedLease);
   for (const message_key msg : keys) {
     rows queue = queue_of.query(msg);
     if (!queue.next()) continue;
@@ -82,6 +83,8 @@ found_messages store::find_message(const message_search& search, const seat& her
                 : one.msg.due > now          ? message_state::delayed
                                              : message_state::ready;
     if (search.counts || one.state == message_state::running) describe(one, msg, queue.integer(0), one.state, here);
+    if (one.state != message_state::running) continue;
+    if (rows r = counted_lease.query(msg); r.next()) one.taken_after = r.integer(0);
   }
   return found;
 }

@@ -17,7 +17,6 @@ store_options options_of(const transport_limits& lim) {
   o.record_ttl = lim.keep_records();
   o.result_cap_bytes = lim.result_cap_bytes;
   o.client_name = lim.client_name;
-  o.seed = 0;  // never the same in two processes, because it generates the fencing tokens
   o.patience_ms = static_cast<int>(std::min<std::int64_t>(lim.connect_timeout.count(), 600'000));
   return o;
 }
