@@ -44,6 +44,13 @@ def note(path: str, n: int, gate: str = "") -> int:
     return n
 
 
+def take_turn(path: str, n: int, gate: str) -> None:
+    """Append `n` to a file, and wait while that has more lines than the file `gate` has bytes."""
+    note(path, n)
+    while Path(path).read_text().count("\n") > Path(gate).stat().st_size:
+        time.sleep(0.02)
+
+
 def nap() -> None:
     """Take long enough that a backlog lasts, without using the processor."""
     time.sleep(0.01)
@@ -63,7 +70,7 @@ def make_app(url: str | None = None, **options: Any) -> leveret.App:
 def make_limited_app(url: str | None = None) -> leveret.App:
     """Return an app that also has the task `alone`, of which one job runs at a time."""
     made = make_app(url)
-    made.task(name="alone", queue=QUEUE, ignore_result=True, limit=leveret.at_most(1))(note)
+    made.task(name="alone", queue=QUEUE, ignore_result=True, limit=leveret.at_most(1))(take_turn)
     return made
 
 

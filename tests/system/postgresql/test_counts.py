@@ -121,19 +121,27 @@ def test_a_claim_costs_the_same_behind_an_open_transaction(site, dead, task):
 
 def park(site, count):
     """Send jobs of the task `alone`, and wait until a worker has parked them behind one that runs."""
+    site.gate.touch()
     with make_limited_app(site.url()) as app:
         app.tasks["alone"].send_many((site.file, n, str(site.gate)) for n in range(count))
     until(lambda: site.count(f"body WHERE queue = '{QUEUE}'") == 0, "all are parked")
 
 
+def pages_after_turns(site, count):
+    """Let so many jobs end. The next one keeps the permit. Return the pages that the worker has read so far."""
+    ended = site.gate.stat().st_size + count
+    site.gate.write_bytes(bytes(ended))
+    until(lambda: len(site.runs()) > ended, "they have ended")
+    so_far = statements(site)
+    return sum(so_far[name][1] for name in CLAIM)
+
+
 def pages_of_a_turn(site, when):
-    """Return the pages that a worker reads to return a permit and start the next job. Then one job keeps the permit."""
-    site.gate.touch()
-    during(site, {"v1_full_round": 10})
-    before = len(site.runs())
-    since = during(site, {"v1_news": 2, "v1_full_round": 60})
-    site.gate.unlink()
-    pages = round(sum(since[name][1] for name in CLAIM) / (len(site.runs()) - before))
+    """Return the pages that a worker reads to return a permit and start the next job."""
+    during(site, {"v1_news": 2})  # it sees each new row once
+    # A fixed number of turns, because behind an open transaction each one leaves a version of the gate's row.
+    before = pages_after_turns(site, 10)
+    pages = round((pages_after_turns(site, 100) - before) / 100)
     print(f"pages of a turn {when}: {pages}")
     return pages
 
