@@ -203,6 +203,10 @@ class Life:
             return states
         return states | self.outcomes | besides
 
+    def runs_at(self, rest: Entry) -> bool:
+        """Tell whether its handler runs at rest."""
+        return any(run.left == math.inf and run.process in rest.alive for run in self.runs)
+
     def _after(self, runs: list[Run], rest: Entry, *, is_new: bool) -> set[str]:
         waiting = {"queued", "parked"} if self.needs_permit else {"queued"}
         if not runs:

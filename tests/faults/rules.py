@@ -431,6 +431,9 @@ def check_rest(story: Story, rest: Entry) -> Iterator[Breach]:
     for life in story.lives.values():
         states[life.name], breaches = _at_rest(life, rest)
         yield from breaches
+        # Its worker was killed between its result and its record. The rules of runs judge the repetition.
+        if states[life.name] == {"dead"} and "store" not in story.day.has and life.runs_at(rest):
+            states[life.name] = {"dead", "running"}
         if rest.last:
             yield from _check_waits(life, states[life.name])
     yield from _check_counts(story, rest, states)

@@ -461,6 +461,14 @@ def test_with_redis_a_dead_job_is_counted_twice_only_if_it_died_at_a_fault() -> 
     assert rules_of(dead().later().fault().rest("dead", dead=2)) == {6}
 
 
+def test_without_a_store_a_dead_job_that_runs_again_may_have_no_record_yet() -> None:
+    def killed() -> Book:
+        return Book("rabbitmq").send().run("raised").run("raised", 1).saw("dead").fault()
+
+    assert rules_of(killed().begin(1).rest("dead", running_jobs=1)) == set()
+    assert rules_of(killed().rest("dead")) == {6}
+
+
 def test_a_store_leaves_two_copies_only_of_an_ordered_job_or_while_it_is_down() -> None:
     def retried_twice(book: Book) -> Book:
         return book.run("raised").fault().run(attempt=1).saw("succeeded").later().run(attempt=1)
