@@ -129,7 +129,7 @@ void sharing::tick_threads() {
     if (queue->ordered || queue->subscription == 0) continue;
     if (!free) limit_start_once(*queue, stuck);
     if (stuck) {
-      throttle(*queue);
+      c_.can.pushes_messages ? widen(*queue) : throttle(*queue);
     } else if (adapt(*queue, free)) {
       again = true;
     }
@@ -285,11 +285,17 @@ bool sharing::adapt(consumed_queue& queue, bool free) {
   return changed;
 }
 
-// Not if the broker pushes messages: those that it has already sent would wait unseen, so they come here and are
-// returned. Not for queues with different priorities: a thread that becomes free chooses among the jobs that are here.
+// After an unclean end, the window is smaller than the prefetch. The messages beyond it wait in the transport, and can
+// go to a free worker only when they have come here.
+void sharing::widen(consumed_queue& queue) {
+  if (queue.suspects || queue.throttled || queue.held < queues_.window_of(queue).messages) return;
+  if (queue.size.too_few()) queues_.resize(queue);
+}
+
+// Not for queues with different priorities: a thread that becomes free chooses among the jobs that are here.
 // Not while jobs are parked: a job of another key may be behind them. Not while the next call of a batch task fills.
 void sharing::throttle(consumed_queue& queue) {
-  if (c_.can.pushes_messages || queue.throttled || queue.held >= queues_.window_of(queue).messages) return;
+  if (queue.throttled || queue.held >= queues_.window_of(queue).messages) return;
   if (needs_waiting_jobs(queue) || c_.events.now() < queue.turn_until) return;
   queue.throttled = true;
   ++throttled_;

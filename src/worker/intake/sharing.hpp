@@ -67,6 +67,8 @@ class sharing {
   /// Takes fewer messages in advance if the queue has other workers. `job`: how long its jobs take.
   void limit_prefetch(consumed_queue& queue, std::chrono::duration<double> job);
   void allow_prefetch(consumed_queue& queue, loop::clock::time_point now) const;
+  /// While no job ends: `widen` if the broker pushes messages, and otherwise `throttle`.
+  void widen(consumed_queue& queue);
   void throttle(consumed_queue& queue);
   /// Starting with the one that has waited longest for a thread.
   [[nodiscard]] std::vector<consumed_queue*> throttled_queues() const;

@@ -56,8 +56,8 @@ class start_window {
     return size() != before;
   }
 
-  /// All messages in the window are running, and a thread is free, because some jobs continue without one. Returns true
-  /// if the size has changed.
+  /// The window is full, and the worker needs more: some jobs continue without a thread, or messages wait behind the
+  /// window. Returns true if the size has changed.
   bool too_few() noexcept {
     const std::uint32_t before = size();
     threads_ = grown_ = std::min(most_, before * 2);

@@ -6,6 +6,7 @@ import re
 import uuid
 from typing import TYPE_CHECKING
 
+import pika
 from support.processes import Broker, until
 
 if TYPE_CHECKING:
@@ -46,3 +47,20 @@ def test_of_a_killed_worker_only_the_jobs_that_it_ran_run_again(
         assert next(worker for worker in (one, other) if worker.pid != busy).stop()["succeeded"] == JOBS
     assert broker.times_run() == {0: 2} | dict.fromkeys(range(1, JOBS), 1)
     assert broker.dead() == []
+
+
+def test_jobs_leave_a_long_one_whose_message_was_returned(node: RabbitNode, tmp_path: Path, effects: Path) -> None:
+    broker = Broker(node.url, f"jobs-{uuid.uuid4().hex[:12]}", tmp_path)
+    path, gate = str(broker.effects_file), tmp_path / "gate"
+    broker.send({"task": "gated", "args": [path, 0, str(gate)]})
+    with pika.BlockingConnection(pika.URLParameters(node.url)) as connection:
+        channel = connection.channel()
+        channel.basic_nack(channel.basic_get(broker.queue)[0].delivery_tag)
+    with broker.worker(effects, threads=1):
+        until(broker.effects, "the long job runs")
+        for n in range(1, 4):
+            broker.send({"task": "effect", "args": [path, n]})
+        with broker.worker(effects, threads=1):
+            until(lambda: len(broker.effects()) == 4, "the short jobs run while the long one does")
+            gate.touch()
+    assert broker.times_run() == dict.fromkeys(range(4), 1)
