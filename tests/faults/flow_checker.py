@@ -27,6 +27,7 @@ class Line(NamedTuple):
     | child | `group,size,index,the run that sent it` | |
     | entered, left: the work that needs a permit | the limit and its key | its number |
     | died, slow | the moment | |
+    | suspended: the only worker so far stands still, until it has lost its jobs | | |
     """
 
     what: str
@@ -114,6 +115,8 @@ def check_limits(journal: Sequence[Line], *, repeats_may_exceed: bool) -> Iterat
                 inside[line.subject][line.run] = line.job
         elif line.what == "left":
             inside[line.subject].pop(line.run, None)
+        elif line.what == "suspended":  # a job that is cancelled meanwhile gives up its permit without another run
+            inside.clear()
 
 
 def check_flows(flows: Iterable[Flow], journal: Iterable[Line]) -> Iterator[str]:

@@ -233,6 +233,8 @@ class FlowRun:
         self._round(["slow"])
         until(lambda: sum(line[0::3] == ("slow", "in-step") for line in self._journal()) == 3, "a slow step runs")
         sleeper.suspend()
+        with (self._folder / JOURNAL).open("a") as journal:
+            journal.write("\nsuspended - - - - .\n")
         wakes_at = time.monotonic() + self._options.suspend
         workers = [self._worker(pool) for pool in POOLS]
         faults = {"killed": (4.0, lambda chance, _wait: self._kill(workers, chance)), **self._broker.faults()}

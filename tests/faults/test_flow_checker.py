@@ -65,6 +65,8 @@ AGAIN = "entered j c k 1; left j c k 1"
         ("entered i a k 1; entered j killed k 1; left i a k 1", False, True),
         (OVERLAP, False, True),
         (OVERLAP, True, True),
+        (OVERLAP.replace("entered j", "suspended - -; entered j"), True, False),
+        (f"suspended - -; {OVERLAP}", True, True),
         (f"{OVERLAP}; {AGAIN}", False, True),
         (f"{OVERLAP}; {AGAIN}", True, False),
         (f"{OVERLAP}; {AGAIN}".replace(" k ", " branch "), True, True),
