@@ -1,6 +1,8 @@
 """Cancelling all jobs that match a filter, and ending a delay."""
 
+import contextlib
 import json
+import sqlite3
 import threading
 import time
 
@@ -94,6 +96,17 @@ def test_a_cancelled_job_is_running_only_if_its_worker_took_it_before(app, taken
                   INSERT INTO leased SELECT msg, 1, seq, jobs, bytes, 0, 0, false, queue, %s FROM taken"""
         database.execute(take, [taken_after])
     assert job.state() == state
+
+
+@pytest.mark.parametrize(("token", "state"), [(1, "running"), (3, "cancelled"), (2**62, "running")])
+def test_the_random_token_of_an_earlier_release_does_not_count_as_later_than_a_cancellation(tmp_path, token, state):
+    with leveret.App(f"sqlite:///{tmp_path}/jobs.db") as app:
+        job = app.task(name="mail")(lambda: None).send()
+        with contextlib.closing(sqlite3.connect(tmp_path / "jobs.db")) as database, database:
+            database.execute("INSERT INTO cancelled (n, id, expires) VALUES (2, ?, ?)", [job.id, 2**42])
+            database.execute("INSERT INTO leased SELECT 1, msg, ?, queue, seq, jobs, bytes, 0 FROM ready", [token])
+            database.execute("DELETE FROM ready")
+        assert job.state() == state
 
 
 def test_finished_jobs_cannot_be_cancelled(app):
