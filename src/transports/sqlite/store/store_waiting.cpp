@@ -5,6 +5,7 @@
 #include "message/claim.hpp"
 #include "transports/join_notices.hpp"
 #include "transports/sqlite/file/gate_schema.hpp"
+#include "transports/sqlite/file/schema.hpp"
 #include "transports/sqlite/store/store.hpp"
 #include "transports/stored_headers.hpp"
 
