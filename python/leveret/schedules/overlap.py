@@ -99,11 +99,10 @@ class LastJobs:
                 (waiting if comes else doubtful).append(entry)
         found = dict.fromkeys((entry.definition.name for entry in waiting), "running")
         if can.shows_waiting_jobs and can.keeps_results:
-            stale = [entry for entry in waiting if now - max(entry.state.sent_at, entry.asked) > _MINUTE]
-            stale.sort(key=lambda entry: max(entry.state.sent_at, entry.asked))  # so that each gets its turn
-            for entry, place in _places(stale, _MOST_ASKS, client):
+            waiting.sort(key=lambda entry: max(entry.state.sent_at, entry.asked))  # so that each gets its turn
+            for entry, place in _places(waiting, _MOST_ASKS, client):
                 entry.asked = now if place else entry.asked
-                if place in _OVER:  # deleted, for example
+                if place in _OVER:  # deleted, or lost in a restore
                     del found[entry.definition.name]
             places = _places(doubtful, _MOST_NEEDED_ASKS, client)
             for entry, place in places:

@@ -328,13 +328,40 @@ def test_the_newer_state_applies_if_two_have_one_revision() -> None:
         assert known.states["a"].done == 2
 
 
+class Restored:
+    """A connection to a database whose backup was restored: it has no trace of the jobs that waited."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        assert client.purge("default") > 0
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._client, name)
+
+    def fetch_results(self, _ids: list[str]) -> list[Any]:
+        return []
+
+    def job_states(self, jobs: list[str]) -> list[str]:
+        return [state.replace("cancelled", "unknown") for state in self._client.job_states(jobs)]
+
+
+def test_a_schedule_skips_no_tick_for_a_job_that_a_restore_has_lost(site: Site) -> None:
+    site.app.schedules.add("often", leveret.every(seconds=1), site.app.tasks["note"].args(-1))
+    site.at(0, seconds=1)
+    site.at(0, seconds=2)
+    restored: Any = Restored(site.client)
+    site.leader.step(MONDAY + 3000, restored)
+    site.run_jobs()
+    assert [number for number, _ in site.ran] == [-1]
+
+
 def test_lost_jobs_are_found_in_more_messages_than_a_step_asks_for(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("leveret.schedules.overlap._MOST_ASKS", 30)
     site.at(1)
     assert site.client.stats("default")[0]["ready"] > 60
-    site.client.purge("default")
+    restored: Any = Restored(site.client)
     for minute in range(2, 7):
-        site.at(minute)
+        site.leader.step(MONDAY + minute * MINUTE, restored)
     site.run_jobs()
     assert sorted(number for number, _ in site.ran) == list(range(MANY))
 
