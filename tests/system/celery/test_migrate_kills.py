@@ -230,3 +230,27 @@ add.apply_async([None], task_id="fails")
     site.python("old", "add.apply_async([1], task_id='again')")
     assert counts(site.migrate()) == (5, 0, 0)
     assert run_by_leveret(site, 6) == ["again", *jobs]
+
+
+STALLS = """
+import amqp, signal, threading
+write, servers = amqp.transport.TCPTransport.write, [int(os.environ.get("SERVER", 0))]
+def stalling(self, data):
+    if len(data) > 1_000_000 and servers:
+        os.kill(servers[0], signal.SIGSTOP)
+        threading.Timer(8, os.kill, (servers.pop(), signal.SIGCONT)).start()
+    write(self, data)
+amqp.transport.TCPTransport.write = stalling
+"""
+
+
+@NIGHT
+def test_the_way_back_waits_for_a_rabbitmq_that_reads_nothing_for_seconds(site_on, node):
+    site = site_on("rabbitmq", "sqlite")
+    site.python("old", "app.amqp.queues['celery'](app.connection().channel()).declare()")
+    site.python("new", "for _ in range(250): add.delay('x' * 60_000)")
+    site.add("new", STALLS)
+    site.environment["SERVER"] = str(node.pid)
+    assert counts(site.back()) == (250, 0, 0)
+    with connect(site.old) as connection:
+        assert connection.channel().queue_declare("celery", passive=True).message_count == 250

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import ssl
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -73,6 +74,8 @@ def connected(url: str, options: dict[str, Any], **more: Any) -> Generator[Any]:
             raise Unsupported(f"cannot migrate without the package {package}: install it with pip")
     kombu = import_module("kombu")
     options = {"socket_timeout": PATIENCE, "read_timeout": PATIENCE, "write_timeout": PATIENCE, **options}
+    # py-amqp's default ends the connection in the middle of a batch if a busy server reads nothing for a second.
+    options.setdefault("socket_settings", {socket.TCP_USER_TIMEOUT: PATIENCE * 1000})
     options["confirm_publish"] = False  # it would wait for each message
     more.setdefault("ssl", url.startswith(("rediss:", "amqps:")))
     try:
