@@ -77,7 +77,10 @@ class Site:
 
     def run(self, command, expect=0, stdin=None):
         with self.start(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
-            out, err = process.communicate(stdin, timeout=8 * PATIENCE)
+            try:
+                out, err = process.communicate(stdin, timeout=8 * PATIENCE)
+            finally:
+                process.kill()  # after a timeout, the end of the block would wait for it
         assert process.returncode in (expect if type(expect) is tuple else (expect,)), (command, out + err)
         return out or err
 

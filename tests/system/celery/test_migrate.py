@@ -353,7 +353,9 @@ def test_errors_and_reports_have_no_password(site_on, old):
 
 
 FILL = """
-import uuid
+import socket, uuid
+# Celery would otherwise connect again if a busy RabbitMQ reads nothing for a second, and lose what it had written.
+app.conf.broker_transport_options = {"socket_settings": {socket.TCP_USER_TIMEOUT: 0}}
 with app.producer_or_acquire() as producer:
     for number in range(COUNT):
         eta = LATER if number % 2 else None
