@@ -108,6 +108,13 @@ def _held_up(story: Story, release: int, time: float) -> set[str]:
     }
 
 
+def _tick_is_held_up(task: Task, release: int, time: float) -> bool:
+    """Tell whether the job of a schedule is behind a returned one of the other release. All ticks have the same key."""
+    code, other = task.codes[release], task.codes[1 - release]
+    shares_turn = code.strict and other.strict and code.queue == other.queue and other.every
+    return bool(shares_turn and other.name != code.name and task.has_warned("job_returned", other.name, time))
+
+
 def _left_behind(task: Task, time: float) -> Iterator[Breach]:
     (deployed,) = task.story.others["deployed"]
     held_up = _held_up(task.story, deployed.release, time)
@@ -122,7 +129,8 @@ def _left_behind(task: Task, time: float) -> Iterator[Breach]:
             yield Breach(RULE, life.name, f"it still waits, and {text}")
     code = task.codes[deployed.release]
     ticks = [each for each in task.story.others["tick"] if (each.task, each.release) == (task.number, deployed.release)]
-    if code.name and code.every and not any(deployed.time < each.due < time for each in ticks):
+    is_due = code.name and code.every and not _tick_is_held_up(task, deployed.release, time)
+    if is_due and not any(deployed.time < each.due < time for each in ticks):
         yield Breach(RULE, "", f"{code.name} has a schedule, and no job of it runs")
 
 

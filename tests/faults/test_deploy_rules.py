@@ -21,10 +21,10 @@ if TYPE_CHECKING:
 class Rollout(Book):
     """Writes the ledger of a day on which one task changes."""
 
-    def __init__(self, change: str) -> None:
+    def __init__(self, change: str, **settings: Any) -> None:
         super().__init__()
         field, *values, _, _ = CHANGES[change]
-        self.codes = [Code(**{field: value}) for value in values]
+        self.codes = [Code(**{field: value}, **settings) for value in values]
         self.note("releases", tasks=[self.codes])
 
     def job(self, release: int, name: str = "a", *features: str, **options: Any) -> Self:
@@ -197,3 +197,12 @@ def test_fifty_seeds_have_each_change_and_each_kind_of_rollout() -> None:
 
 def test_the_manual_has_the_same_words() -> None:
     assert WORDS in (ROOT / "docs/production/deployment.md").read_text()
+
+
+@pytest.mark.parametrize(
+    ("strict", "event"), [(True, "job_returned"), (False, "job_returned"), (True, "queue_not_read")]
+)
+def test_a_schedule_waits_only_for_a_returned_job_that_has_its_turn(strict, event):
+    day = Rollout("a task is renamed", strict=strict, every=1).deployed().warned(event).settled()
+    waits_rightly = strict and event == "job_returned"
+    assert texts_of(day) == ([] if waits_rightly else ["renamed{} has a schedule, and no job of it runs"])
