@@ -252,7 +252,9 @@ bool process_pool::has_free_thread() const {
     if (child == quarantine() || !statuses_[child].running || c.is_leaving()) continue;
     if (static_cast<child_state>(c.state.load(std::memory_order_relaxed)) != child_state::ready) continue;
     for (std::uint32_t t = 0; t < settings_.threads; ++t) {
-      if (state_.writer(state_.first_writer(child) + t).running.load(std::memory_order_relaxed) == 0) return true;
+      // A thread that waits for room among the coroutines has parked its line, but is still in its block.
+      const shared_writer& w = state_.writer(state_.first_writer(child) + t);
+      if (w.running.load(std::memory_order_relaxed) == 0 && w.at.load(std::memory_order_relaxed) == 0) return true;
     }
   }
   return false;

@@ -142,6 +142,31 @@ def test_a_worker_with_room_for_coroutines_returns_slow_plain_jobs(tmp_path, pri
             assert any(name in range(20) for name in site.names())
 
 
+WITHOUT_ROOM = """
+import asyncio, leveret
+app = leveret.App()
+
+@app.task(name="work", queue="jobs")
+async def work(name, seconds):
+    await asyncio.sleep(seconds)
+"""
+
+
+def test_a_worker_whose_threads_wait_for_room_among_the_coroutines_returns_its_jobs(tmp_path) -> None:
+    (tmp_path / "tasks.py").write_text(WITHOUT_ROOM)
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    with contextlib.ExitStack() as running:
+        site = Site(Broker(url, "jobs", tmp_path), running)
+        site.tasks.work.send_many([("long", 600), ("waits for room", 600), (0, 0), (1, 0)])
+        site.send_backlog()
+        words = "tasks:app", "--processes", "1", "--threads", "1", "--concurrency", "1", "--grace", "0"
+        with Worker(*words, cwd=tmp_path, environment={**os.environ, "LEVERET_URL": url}):
+            until(lambda: site.prefetched() > 0, "it has taken jobs")
+            site.add_worker("other")
+            until(lambda: {0, 1} <= set(site.names()) or site.names().count("later") > 50, "jobs start")
+            assert {0, 1} <= set(site.names())
+
+
 @pytest.mark.nightly("jobs leave after 10 s")
 def test_jobs_from_the_store_of_rabbitmq_return_in_front_of_its_backlog(node, tmp_path) -> None:
     url = f"{node.add_vhost('held-jobs')}?results=sqlite:///{tmp_path}/store.db"
