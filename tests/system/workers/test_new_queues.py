@@ -44,27 +44,38 @@ def run_a_job(url, queue):
 
 
 @contextmanager
-def no_queue_starts(node):
-    """Hold up the broker's process that starts quorum queues."""
-    node.ctl("eval", "sys:suspend(ra_server_sup_sup)")
+def suspended(node, process):
+    """Hold up an Erlang process of the broker."""
+    node.ctl("eval", f"sys:suspend({process})")
     try:
         yield
     finally:
-        node.ctl("eval", "sys:resume(ra_server_sup_sup)")
+        node.ctl("eval", f"sys:resume({process})")
 
 
-def test_a_worker_waits_for_the_queue_that_another_one_creates(node, url):
+SLOW = pytest.mark.nightly("waits for fifteen seconds")
+
+
+@pytest.mark.parametrize(
+    ("queue", "starter", "seconds"),
+    [
+        ("mail", "ra_server_sup_sup", 1),
+        pytest.param("mail", "ra_server_sup_sup", 15, marks=SLOW),
+        pytest.param("leveret.cancelled", "osiris_server_sup", 15, marks=SLOW),
+    ],
+)
+def test_a_worker_waits_for_the_queue_that_another_one_creates(node, url, queue, starter, seconds):
     vhost = url.rpartition("/")[2]
     run_a_job(url, "mail")
     with pika.BlockingConnection(pika.URLParameters(url)) as operator:
-        operator.channel().queue_delete("mail")
+        operator.channel().queue_delete(queue)
     with ThreadPoolExecutor() as pool:
-        with no_queue_starts(node):
+        with suspended(node, starter):
             first = pool.submit(run_a_job, url, "mail")
-            until(lambda: '"mail"' in node.ctl("eval", f'rabbit_amqqueue:list_names(<<"{vhost}">>)'), "it is shown")
+            until(lambda: f'"{queue}"' in node.ctl("eval", f'rabbit_amqqueue:list_names(<<"{vhost}">>)'), "it is shown")
             second = pool.submit(run_a_job, url, "mail")
             with pytest.raises(TimeoutError):
-                second.result(timeout=1)
+                second.result(timeout=seconds)
         assert (first.result(), second.result()) == (42, 42)
 
 
@@ -74,14 +85,15 @@ def test_workers_that_start_together_on_an_empty_broker_keep_their_connections(u
         assert [double.send(21).result(timeout=PATIENCE) for double in tasks] == [42] * 8
 
 
-@pytest.mark.nightly("waits for ten seconds")
+@pytest.mark.nightly("waits for half a minute")
 def test_a_creation_that_never_ends_only_delays_other_programs(url):
-    with pika.BlockingConnection(pika.URLParameters(url)) as other, leveret.App(url) as app:
+    with working(url, "video"), pika.BlockingConnection(pika.URLParameters(url)) as other, leveret.App(url) as app:
         channel = other.channel()
         channel.queue_declare(CREATING, durable=True, arguments={"x-queue-type": "classic", "x-expires": 5000})
         channel.basic_consume(CREATING, lambda *_: None)
-        app.send_task("double", (21,), queue="mail", ignore_result=True)
-        assert channel.queue_declare("mail", passive=True).method.message_count == 1
+        app.send_task("double", (21,), queue="news", ignore_result=True)
+        assert channel.queue_declare("news", passive=True).method.message_count == 1
+        assert run_a_job(url, "mail") == 42
 
 
 @contextmanager
@@ -92,12 +104,8 @@ def silent_queue(node, url, name):
         channel.queue_declare(name, durable=True, arguments={"x-queue-type": "classic", "x-expires": 5000})
         channel.basic_consume(name, lambda *_: None)  # so it does not expire
         found = f'rabbit_amqqueue:lookup(rabbit_misc:r(<<"{url.rpartition("/")[2]}">>, queue, <<"{name}">>))'
-        process = f"amqqueue:get_pid(element(2, {found}))"
-        node.ctl("eval", f"sys:suspend({process})")
-        try:
+        with suspended(node, f"amqqueue:get_pid(element(2, {found}))"):
             yield
-        finally:
-            node.ctl("eval", f"sys:resume({process})")
 
 
 @pytest.mark.nightly("waits for ten seconds")

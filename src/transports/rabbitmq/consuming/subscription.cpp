@@ -51,13 +51,14 @@ void subscription::check_queue() {
     // A queue that was not declared through this transport is not declared again.
     if (!found.ours || all_.known(is_.queue) != nullptr) all_.note(is_.queue, found);
     is_.counts = is_.counts || found.ours;
-    consume();
+    found.can_be_read ? consume() : check_queue();
   };
   const found_queue* const known = all_.known(is_.queue);
   declare_options options;
   options.reply_expires_ms = std::chrono::milliseconds(context_.lim.result_ttl).count();
   options.create = known != nullptr && known->ours;
-  options.has_run = known != nullptr && failures_ == 0;  // after a deletion, all its workers create it again
+  // After a deletion, all its workers create it again.
+  options.has_run = known != nullptr && known->can_be_read && failures_ == 0;
   declare_queue(context_.ops, is_.queue, options, go_on);
 }
 

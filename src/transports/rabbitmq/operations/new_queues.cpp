@@ -5,6 +5,9 @@
 // So a channel consumes the empty queue kCreating while it creates a queue, and programs wait until that has no
 // consumer. If the broker refuses kCreating, they go on without it. They also do if it does not answer: each
 // declaration of a classic queue hangs for as long as its server is silent.
+//
+// If a creation takes longer than kCreationPatience, senders go on. Readers declare their queue again, until no queue
+// is being created, or theirs has a message or a consumer. They miss nothing, because it is empty meanwhile.
 #include <algorithm>
 #include <utility>
 
@@ -19,11 +22,23 @@ constexpr std::chrono::milliseconds kLongestCreationPause{200};
 /// Programs may go on creating other queues, and the server of kCreating may hang. One queue takes some 20 ms.
 constexpr std::chrono::seconds kCreationPatience{5};
 
-void look_for_creations(operation& op, std::chrono::milliseconds wait, const std::function<void(operation&)>& then) {
-  op.declare(declaration::lock(kCreating), [&op, wait, then](const call_result& r) {
-    if (counts_of(r).consumers == 0) return then(op);
-    op.later(wait, [wait, then](operation& same) {
-      look_for_creations(same, std::min(2 * wait, kLongestCreationPause), then);
+struct creation_wait {
+  std::function<void(bool)> then;
+  bool is_creating = false;  ///< the broker's last answer
+
+  // The timer outlasts the operation, and must not keep what `then` refers to.
+  void end(operation& op) {
+    op.finish();
+    std::exchange(then, nullptr)(!is_creating);
+  }
+};
+
+void look_for_creations(operation& op, std::chrono::milliseconds pause, const std::shared_ptr<creation_wait>& wait) {
+  op.declare(declaration::lock(kCreating), [&op, pause, wait](const call_result& r) {
+    wait->is_creating = counts_of(r).consumers != 0;
+    if (!wait->is_creating) return wait->end(op);
+    op.later(pause, [pause, wait](operation& same) {
+      look_for_creations(same, std::min(2 * pause, kLongestCreationPause), wait);
     });
   });
 }
@@ -64,16 +79,12 @@ void operation::create_announced(const std::function<void(step)>& declare, const
   on->send(AMQP_BASIC_CANCEL_METHOD, &cancel);
 }
 
-void operation::finish_after_creations(std::function<void()> then) {
-  // The timer outlasts the operation, and must not keep what `then` refers to.
-  const auto end = [kept = std::make_shared<std::function<void()>>(std::move(then))](operation& op) {
-    op.finish();
-    std::exchange(*kept, nullptr)();
-  };
+void operation::finish_after_creations(std::function<void(bool can_be_read)> then) {
+  const auto wait = std::make_shared<creation_wait>(creation_wait{std::move(then)});
   if (!channel_ || !channel_->open()) fresh_channel();
   progressed();
-  later(kCreationPatience, end);
-  look_for_creations(*this, kFirstCreationPause, end);
+  later(kCreationPatience, [wait](operation& op) { wait->end(op); });
+  look_for_creations(*this, kFirstCreationPause, wait);
 }
 
 }  // namespace leveret::core::rabbitmq

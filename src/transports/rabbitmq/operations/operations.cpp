@@ -168,10 +168,13 @@ struct declare_state {
 using declaring = std::shared_ptr<declare_state>;
 
 void declare_done(operation& op, const declaring& s) {
-  if (!s->runs && s->found.ours && is_shared(s->queue))
-    return op.finish_after_creations([s] { s->then(s->found, {}); });
+  const auto answer = [s](bool can_be_read) {
+    s->found.can_be_read = can_be_read;
+    s->then(s->found, {});
+  };
+  if (!s->runs && s->found.ours && is_shared(s->queue)) return op.finish_after_creations(answer);
   op.finish();
-  s->then(s->found, {});
+  answer(true);
 }
 
 void declare_exchange(operation& op, const std::string& name, const char* type, operation::step then) {

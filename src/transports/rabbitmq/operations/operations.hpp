@@ -49,8 +49,9 @@ class operation final : public std::enable_shared_from_this<operation> {
   /// Calls `declare_new`, which must send one declaration, so that other programs can wait for its end. It may be
   /// called twice. See new_queues.cpp.
   void create(const std::function<void(step)>& declare_new, const step& then);
-  /// Waits until the queues that programs are creating run. Then ends the operation, and calls `then`.
-  void finish_after_creations(std::function<void()> then);
+  /// Waits some seconds for the queues that programs are creating. Then ends the operation, and calls `then`, with
+  /// false if one of them does not run yet.
+  void finish_after_creations(std::function<void(bool can_be_read)> then);
   void ack(std::uint64_t tag, bool multiple) {
     if (!ended_ && channel_) channel_->ack(tag, multiple);
   }
@@ -124,9 +125,10 @@ class operations {
 
 /// The properties of an existing queue.
 struct found_queue {
-  bool ours = true;      ///< exactly as Leveret declares it
-  bool classic = false;  ///< known not to count deliveries
-  bool created = false;  ///< it did not exist before
+  bool ours = true;          ///< exactly as Leveret declares it
+  bool classic = false;      ///< known not to count deliveries
+  bool created = false;      ///< it did not exist before
+  bool can_be_read = false;  ///< otherwise it may not run yet, so a reader must declare it again
 };
 
 struct declare_options {
@@ -135,7 +137,7 @@ struct declare_options {
   bool has_run = false;  ///< the caller has seen it run, so no program is creating it if it exists
 };
 
-/// Makes sure that `queue` and its dead queue exist, and that `queue` can be consumed.
+/// Makes sure that `queue` and its dead queue exist.
 void declare_queue(operations& ops, const std::string& queue, const declare_options& options,
                    std::function<void(found_queue, maybe_failure)> then);
 void count_queue(operations& ops, const std::string& queue, std::function<void(queue_stats, maybe_failure)> then);

@@ -38,13 +38,13 @@ void send_declaration(operation& op, const std::string& stream, operation::step 
 }
 
 // A stream that exists with other arguments is used unchanged, like every queue.
-void declare_stream(operation& op, const std::string& stream, int tries_left, const std::function<void()>& then) {
+void declare_stream(operation& op, const std::string& stream, int tries_left, const std::function<void(bool)>& then) {
   const auto on_answer = [&op, stream, tries_left, then](const call_result& r) {
     if (r.done() && !counts_of(r).any()) {
       op.finish_after_creations(then);
     } else if (r.done() || (r.code == AMQP_PRECONDITION_FAILED && !is_queue_limit(r))) {
       op.finish();
-      then();
+      then(true);
     } else if (r.code != AMQP_NOT_FOUND) {
       op.refuse(errc::refused, r, kNeedsStreams);
     } else if (tries_left == 0) {
@@ -98,8 +98,8 @@ void control::declare(const std::string& stream, done then) {
   operations_.run(
       "declare the stream \"" + stream + "\"",
       [this, stream, answer](operation& op) {
-        declare_stream(op, stream, kAskAgain, [this, stream, answer] {
-          declared_.insert(stream);
+        declare_stream(op, stream, kAskAgain, [this, stream, answer](bool can_be_read) {
+          if (can_be_read) declared_.insert(stream);
           (*answer)({});
         });
       },

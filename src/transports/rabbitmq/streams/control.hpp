@@ -59,6 +59,8 @@ class control {
   // ---- for readers ----
 
   void declare(const std::string& stream, done then);
+  /// After `declare`: false if the stream may not run yet, so that it must be declared again.
+  [[nodiscard]] bool can_be_read(const std::string& stream) const { return declared_.count(stream) != 0; }
   /// The stream may be gone, so it is declared again before its next use.
   void doubt(const std::string& stream) { declared_.erase(stream); }
   /// Whether the broker accepts no messages now.

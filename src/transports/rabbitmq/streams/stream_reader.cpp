@@ -9,6 +9,8 @@ namespace leveret::core::rabbitmq {
 namespace {
 
 constexpr const char* kMarkHeader = "x-leveret-mark";
+constexpr const char* kStillCreating =
+    "RabbitMQ is still creating a queue; check its load, and that no other program consumes leveret.creating";
 constexpr std::uint16_t kStreamPrefetch = 500;
 constexpr std::uint16_t kWholeChunk = 65'535;  // the broker stores messages in chunks of at most this many
 constexpr std::int64_t kFirstBack = 256;
@@ -50,10 +52,10 @@ void stream_reader::catch_up() {
   if (timer_ == 0) watch();
   phase_ = phase::declaring;
   control_.declare(stream_.name, in_this_attempt([this](const maybe_failure& why) {
-                     if (!why) return find_end();
-                     problem_ = why->text;
+                     if (!why && control_.can_be_read(stream_.name)) return find_end();
+                     problem_ = why ? why->text : kStillCreating;
                      try_again();
-                     if (why->code != errc::broker_unavailable) fail(*why);
+                     if (why && why->code != errc::broker_unavailable) fail(*why);
                    }));
 }
 
