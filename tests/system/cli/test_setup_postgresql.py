@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import leveret as library
 import pytest
@@ -13,7 +14,7 @@ from alembic.operations import Operations
 from sqlalchemy.ext.asyncio import create_async_engine
 from support.postgresql_schema import connect, do_the_main_job, query, shop
 from support.postgresql_server import new_schema
-from support.processes import leveret
+from support.processes import leveret, until
 
 pytestmark = pytest.mark.more
 
@@ -100,15 +101,29 @@ def test_the_printed_sql_is_one_step_of_a_migration(postgres):
     assert "is up to date" in leveret("doctor", "--url", url).stdout
 
 
+WAITING = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'advisory' AND datname = current_database()"
+
+
 def test_a_migration_can_send_a_job_before_its_setup_is_committed(postgres):
     url = postgres.add_database(new_schema())
     with connect(url) as connection, library.App(url) as app:
         connection.execute(leveret("setup", url, "--sql").stdout)
         app.send_task("backfill", transaction=connection)
-        waiting = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'advisory' AND datname = current_database()"
-        assert query(url, waiting) == []
+        assert query(url, WAITING) == []
         connection.commit()
     assert query(url, "SELECT task FROM leveret.jobs") == [("backfill",)]
+
+
+def test_a_program_does_not_wait_behind_a_migration_that_runs_a_later_statement(postgres):
+    url = postgres.add_database(new_schema())
+    with connect(url) as migration, ThreadPoolExecutor(1) as pool, connect(url) as holder:
+        holder.execute("SELECT pg_advisory_xact_lock(1)")
+        migration.execute(leveret("setup", url, "--sql").stdout)
+        pool.submit(migration.execute, "SELECT pg_advisory_xact_lock(1)")
+        until(lambda: query(url, WAITING), "the later statement")
+        with library.App(url, publish_deadline=1) as app, pytest.raises(library.Error, match="open transaction"):
+            app.send_task("backfill")
+        assert len(query(url, WAITING)) == 1
 
 
 def test_unusual_settings_and_urls_of_an_application_disturb_neither_setup_nor_doctor(postgres):

@@ -18,11 +18,11 @@ constexpr std::chrono::milliseconds kHurriedSilence{1000};
 constexpr unix_ms kAskAgainForFunction = 10'000;
 constexpr const char* kHasFunction =
     "SELECT FROM pg_proc WHERE pronamespace = to_regnamespace(quote_ident($1)) AND proname = $2";
-/// Finds the lock of `setup_script` in a transaction that waits for its client.
+/// Finds the lock of `setup_script` in a transaction that its client must end: `set_up` has only one message.
 constexpr const char* kOpenSetup =
     "SELECT FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE locktype = 'advisory' AND granted "
     "AND classid = hashtext('leveret')::oid AND objid = hashtext($1)::oid AND datname = current_database() "
-    "AND state = 'idle in transaction'";
+    "AND (state = 'idle in transaction' OR xact_start < query_start)";
 constexpr const char* kProcess = "pid || ' ' || date_part('epoch', backend_start)";
 
 std::string news_channel(const address& at) { return at.schema.substr(0, 58) + " news"; }
