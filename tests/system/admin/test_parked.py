@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import uuid
 
 import leveret
@@ -103,3 +104,23 @@ def test_the_permit_of_a_job_in_a_deleted_queue_is_named_and_freed(app, queue, n
         assert behind.state() == "parked"
         assert run("limits", "release", "--lost", "--yes", "--url", url).stdout == "freed 1 permit\n"
         behind.result(60)
+
+
+@pytest.mark.parametrize("app", ["postgresql", "rabbitmq with sqlite"], indirect=True)
+def test_the_place_of_a_job_that_has_become_due_is_explained(app, queue):
+    began, may_end = threading.Event(), threading.Event()
+
+    @app.task(queue=queue)
+    def hold() -> None:
+        began.set()
+        may_end.wait(60)
+
+    client = connection_of(app).client()
+    with app.worker(threads=1):
+        try:
+            hold.send()
+            assert began.wait(60)
+            jobs = [hold.options(delay=0.2).send() for _ in range(40)]
+            until(lambda: any("It waits behind" in why(client, job.id) for job in jobs), "one is behind others")
+        finally:
+            may_end.set()

@@ -7,6 +7,7 @@ import time
 from collections import Counter
 from contextlib import suppress
 from datetime import datetime
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
@@ -16,7 +17,7 @@ from leveret._admin.actions.pauses import paused_queues
 from leveret._admin.jobs.lookup import CUT_SHORT, hook_errors, look_up
 from leveret._admin.jobs.result_cap import with_drops
 from leveret._admin.jobs.steps import group_at, name_of_wait, unfinished_child
-from leveret._admin.jobs.stored import NEVER, Job, browse
+from leveret._admin.jobs.stored import NEVER, Job, messages
 from leveret._admin.jobs.versions import returned_until
 from leveret._admin.limits.listing import in_other_lines, key_at, span
 from leveret._admin.queues.listing import known_queues, stats_of
@@ -508,7 +509,7 @@ def _urgent(look: _Look) -> int:
 def _pace(look: _Look, before: int) -> str:
     """Say how fast the jobs in front run, if their tasks have run before."""
     threads = sum(worker.threads for worker in look.readers)
-    first = browse(look.client, look.job.queue, "queued", _SAMPLE)
+    first = islice(messages(look.client, look.job.queue, "queued", page=_SAMPLE, in_store=True), _SAMPLE)
     tasks = Counter(name for message in first for name in _TASK.findall(message.data))
     seconds = 0.0
     for task, jobs in tasks.items():
