@@ -26,6 +26,13 @@ bool has_other_workers(const tracker_context& c, const consumed_queue& queue, co
   return found.consumers.value_or(1) > (c.can.pushes_messages && queue.throttled ? 0u : 1u);
 }
 
+/// The deliveries of a broker that pushes them are lost with it. So all that such a worker still holds is from a store.
+bool has_only_store(const tracker_context& c) {
+  if (!c.can.pushes_messages) return false;
+  const health is = c.broker.how_it_is();
+  return is.state == health_state::connecting && !is.is_of_store;
+}
+
 }  // namespace
 
 // The threads of this message are free, unless others of its messages wait for them. Messages of other priorities
@@ -387,6 +394,7 @@ void sharing::offer_some(const waiting_queues& waiting) {
 
 // A worker with room takes ready messages immediately. So if any are ready, no worker has room.
 void sharing::offer(consumed_queue& queue, bool overdue) {
+  if (has_only_store(c_)) return share(queue, false);  // it cannot ask who has room
   if (std::exchange(queue.offering, true)) return;
   c_.broker.glance(
       queue.name, [this, &queue, overdue](const std::vector<queue_stats>& found, const maybe_failure& why) {

@@ -1,4 +1,4 @@
-"""RabbitMQ with one broken part: a sender's reply queue, or one worker's way to the store."""
+"""RabbitMQ with one broken part: a sender's reply queue, or one worker's way to the store or to RabbitMQ."""
 
 import uuid
 from collections import Counter
@@ -122,6 +122,27 @@ def test_jobs_whose_answer_from_the_store_was_lost_run_once_in_another_worker(si
             (site.folder / "go").touch()
             proxy.tell("accept")
             assert [job.result(PATIENCE) for job in batch] == [10, 11, 12, 13]
+    assert set(Counter(site.notes()).values()) == {1}
+
+
+@pytest.mark.parametrize("site", ["sql"], indirect=True)
+@pytest.mark.parametrize("how", ["refused", pytest.param("silent", marks=SLOW)])
+def test_a_worker_without_rabbitmq_returns_the_unstarted_jobs_of_the_store(site, how):
+    hold = site.app.task(name="hold")(lambda _n, _file: 0)
+    stored = hold.options(delay=0.1)
+    with proxied(site, "broker") as (proxy, url), site.worker(url=url), leveret.App(site.store) as store:
+        hold.send(0, ".").result(PATIENCE)
+        batch = list(stored.send_many([(1, "go"), (2, "go"), (3, ".")]))
+        until(lambda: len(site.notes()) == 3, "both threads are busy")
+        others = [batch[2], stored.send(4, "."), stored.options(max_crashes=1).send(5, ".")]
+        until(lambda: all(q.ready + q.delayed == 0 for q in store.queues()), "the worker has all jobs")
+        cut(proxy) if how == "refused" else proxy.tell("blackhole both")
+        with site.worker():
+            assert [job.result(PATIENCE) for job in others] == [3, 4, 5]
+            (site.folder / "go").touch()
+            assert [job.result(PATIENCE) for job in batch[:2]] == [1, 2]
+        for command in "reset", "pass", "accept":
+            proxy.tell(command)
     assert set(Counter(site.notes()).values()) == {1}
 
 
