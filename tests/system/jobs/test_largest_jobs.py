@@ -24,8 +24,9 @@ class Heard(leveret.Middleware):
             raise leveret.RetryAfter(0)
         self.jobs.put((job.state, job.args, job.result, job.failure))
 
-    def next(self):
-        return self.jobs.get(timeout=PATIENCE)
+    def next(self, size=0):
+        """Before a notice, `size` bytes are written or read up to 8 times, at 1 MB a second or more."""
+        return self.jobs.get(timeout=PATIENCE + 8 * size / 1e6)
 
 
 @pytest.fixture
@@ -52,10 +53,10 @@ def test_a_large_job_is_retried_dies_is_replayed_and_ends_with_a_large_result(br
     with app, app.worker():
         heard.failures = 1
         job = work.send(text)
-        state, args, _, failure = heard.next()
+        state, args, _, failure = heard.next(size)
         assert (state, failure.reason, failure.attempts, args == (text,)) == ("dead", "exception", 3, True)
         assert connection_of(app).client().replay(broker.queue, [job.id], all=False) == 1
-        state, args, result, failure = heard.next()
+        state, args, result, failure = heard.next(size)
     assert (state, failure, args == (text,), result == "y" * (size - 2)) == ("succeeded", None, True, True)
     assert attempts == [len(text)] * 4
 
