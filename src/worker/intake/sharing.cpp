@@ -435,7 +435,6 @@ void sharing::share_if_none_waits(consumed_queue& queue, std::size_t next) {
 void sharing::share(consumed_queue& queue, bool republish) {
   std::vector<delivery_token> tokens = waiting_in(queue);
   if (tokens.empty()) return;
-  const delivery_token last = tokens.front();
   if (republish) std::reverse(tokens.begin(), tokens.end());
   std::uint32_t running = 0;
   for (const auto& [token, a] : held_) {
@@ -458,10 +457,13 @@ void sharing::share(consumed_queue& queue, bool republish) {
   for (const delivery_token token : tokens) {
     const held_delivery& a = held_.at(token);
     // Of many parts only the first keeps its place, so later messages would overtake the others. A message that has
-    // just come is split all the same, because the workers that are free would otherwise get it one after another.
-    // So is one that was taken on demand: fewer messages than threads can overtake it.
+    // just come is split all the same if it has more jobs than there are later messages, because the workers that are
+    // free would otherwise get it one after another. So is one that was taken on demand: fewer messages than threads
+    // can overtake it.
+    const auto later = std::count_if(tokens.begin(), tokens.end(), [token](auto other) { return other > token; });
+    const bool is_old = c_.events.now() - a.since >= c_.settings.long_job;
     const bool stays_whole = c_.can.replaces_in_place && !(queue.on_demand && tokens.size() <= c_.handlers.threads()) &&
-                             token != last && a.running->started() && c_.events.now() - a.since >= c_.settings.long_job;
+                             a.running->started() && later >= (is_old ? 1 : a.running->lines());
     queue.ordered ? a.running->stop_waiting() : give_back_unstarted_(token, republish && !stays_whole);
   }
 }

@@ -261,6 +261,17 @@ def test_the_rest_of_a_message_stays_in_front_of_the_messages_that_return_with_i
     assert site.names()[2:] == [0, 1, 2, 3]
 
 
+@DATABASES
+def test_a_small_rest_stays_in_front_of_many_messages_also_if_it_has_just_come(site: Site) -> None:
+    for _ in range(200):  # so that the next worker takes many messages ahead
+        site.tasks.work.send("quick", 0)
+    site.tasks.work.send_many([("long", 600), (0, 0), (1, 0), (2, 0)])
+    for number in range(3, 20):
+        site.tasks.work.send(number, 0)
+    site.check_that_another_worker_starts([*range(20)])
+    assert site.names()[201:] == [*range(20)]
+
+
 @pytest.mark.parametrize("broker", ["rabbitmq"], indirect=True)
 def test_jobs_that_go_to_a_free_worker_keep_their_order(site: Site) -> None:
     for job in [("long", 600)] + [(n, 0) for n in range(20)]:
