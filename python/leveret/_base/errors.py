@@ -22,15 +22,19 @@ class Error(Exception):
         return copyreg.__newobj__, (type(self), *self.args), self.__dict__  # type: ignore[attr-defined]
 
 
-class BrokerUnavailable(Error):  # noqa: N818 - the tree's names are the same in C++, where none ends in Error
+class Outage(Error):  # noqa: N818
+    """Base class of the errors of a broker that is lost or silent. Only `leveret.celery` offers it."""
+
+
+class BrokerUnavailable(Outage):
     """Raised when the broker cannot be reached, the connection is lost, or the database file stays locked."""
 
 
-class PublishRefused(Error):  # noqa: N818
+class PublishRefused(Error):  # noqa: N818 - the tree's names are the same in C++, where none ends in Error
     """Raised when the broker refused a message. Nothing was stored."""
 
 
-class PublishUnknown(Error):  # noqa: N818
+class PublishUnknown(Outage):
     """Raised when the broker did not answer before the deadline. The jobs may or may not be stored."""
 
 

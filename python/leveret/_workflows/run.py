@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from leveret import _core
 from leveret._base.blocking import new_lock
 from leveret._base.clock import now
-from leveret._base.errors import BrokerUnavailable, PublishUnknown, Unsupported, Waiting
+from leveret._base.errors import Outage, Unsupported, Waiting
 from leveret._base.queue_names import is_ordered
 from leveret._workflows.waiting import Wait, among, final, is_wait, wait_of
 
@@ -26,11 +26,10 @@ if TYPE_CHECKING:
     from leveret._jobs.connection import Connection
     from leveret._jobs.steps_format import Kind
 
-__all__ = ["DOING", "OUTAGES", "Mistake", "Run"]
+__all__ = ["DOING", "Mistake", "Run"]
 
 T = TypeVar("T")
 
-OUTAGES = (BrokerUnavailable, PublishUnknown)
 DOING = {
     "step": "run the step",
     "sleep": "sleep",
@@ -164,7 +163,7 @@ class Run:
         while True:
             try:
                 return request()
-            except OUTAGES:
+            except Outage:
                 if not (self.never_twice and self.probe.running()) or self.is_cut_off:
                     raise
             time.sleep(_OUTAGE_PAUSE)

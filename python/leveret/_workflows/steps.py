@@ -12,7 +12,7 @@ import msgspec
 from leveret._base.awaiting import callers_loop
 from leveret._base.blocking import warn_of_blocking
 from leveret._base.clock import now
-from leveret._base.errors import Error, Reject, RetryAfter, TimedOut, Waiting
+from leveret._base.errors import Error, Outage, Reject, RetryAfter, TimedOut, Waiting
 from leveret._base.step_threads import store_outcome, to_store_thread
 from leveret._base.worker_failures import is_worker_failure, returning
 from leveret._jobs.steps_format import STEP
@@ -24,7 +24,7 @@ from leveret._workflows.replay.calls import Call, current_branch, inside_step
 from leveret._workflows.replay.deadlines import Deadline, innermost, within
 from leveret._workflows.replay.decision import Replay
 from leveret._workflows.replay.other_ways import check_end
-from leveret._workflows.run import OUTAGES, Run
+from leveret._workflows.run import Run
 from leveret._workflows.waiting import deadline_of, leaves
 
 if TYPE_CHECKING:
@@ -215,7 +215,7 @@ class Steps:
         """Record the error if the store cannot be reached inside a `with` block, or if the worker fails."""
         try:
             yield
-        except OUTAGES as error:
+        except Outage as error:
             if error not in self._of_functions:
                 self.outages.append(error)
                 self.replay.failures.record_outage(name, error)
@@ -255,7 +255,7 @@ class Steps:
         except BaseException as error:
             self.journal.add_steps(-1)
             self.journal.classes.check_failure(name, error)
-            if (isinstance(error, OUTAGES) or self.run.never_twice) and error not in self.outages:
+            if (isinstance(error, Outage) or self.run.never_twice) and error not in self.outages:
                 self._of_functions.append(error)
             raise
         finally:
@@ -319,7 +319,7 @@ class Steps:
         with suppress(Error, ValueError, Reject, RetryAfter):  # the retry's first call meets these too
             for deadline in self._unstored:
                 deadline.store(self.journal)
-        with suppress(*OUTAGES):  # then the next run raises the failure again, and takes it back
+        with suppress(Outage):  # then the next run raises the failure again, and takes it back
             self.replay.early_timeouts.take_back(error)
             return self.replay.failures.judge(error)
         return ""

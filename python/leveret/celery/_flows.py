@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import leveret
+from leveret._base.errors import Outage
 from leveret._types.annotations import signature_of
 from leveret.celery import _sending, _sentry, states
 from leveret.celery._failures import End, marker
@@ -26,7 +27,7 @@ WALK = "leveret.celery.walk"
 WALK_PACKED = "leveret.celery.walk_packed"
 """The same task for trees with the keys of `_packing`. Workers of earlier releases would not read those."""
 SKIP = "leveret.celery.skip"
-PASSING = (leveret.BrokerUnavailable, leveret.Closed, leveret.PublishUnknown, leveret.StorageFailed, leveret.TimedOut)
+PASSING = (Outage, leveret.Closed, leveret.StorageFailed, leveret.TimedOut)
 """Errors of a send after which the walking job is retried."""
 
 _log = logging.getLogger("leveret.celery")

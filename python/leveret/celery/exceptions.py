@@ -6,14 +6,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from leveret._base.errors import Outage
 from leveret.celery._refusals import missing_in
-from leveret.errors import BrokerUnavailable, SoftTimeLimit
+from leveret.errors import SoftTimeLimit
 
 if TYPE_CHECKING:
     from datetime import datetime
 
-OperationalError = BrokerUnavailable
-"""Raised when the broker cannot be reached."""
+OperationalError = Outage
+"""Raised when the broker cannot be reached, or does not confirm a job. As with Celery, the job may be stored."""
 
 
 class CeleryError(Exception):

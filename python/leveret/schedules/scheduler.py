@@ -20,9 +20,9 @@ import msgspec
 
 from leveret import _core
 from leveret._admin.wording import first_of
+from leveret._base.errors import Outage
 from leveret._base.job_ids import shown_id
 from leveret._base.tick_ids import message_id, shift_of
-from leveret.errors import BrokerUnavailable, PublishUnknown
 from leveret.schedules.batches import Entry, Packet, Sending, by_name, pack
 from leveret.schedules.facts import PART, Change, Fact, Facts, split
 from leveret.schedules.outcomes import ends_of
@@ -467,7 +467,7 @@ class Scheduler:
                 answered.poll()
                 for ticket, message, _, jobs, error in answers.take():
                     on_their_way -= 1
-                    if isinstance(error, (BrokerUnavailable, PublishUnknown)):
+                    if isinstance(error, Outage):
                         failed = error
                     elif error is not None:
                         self._failed(packets[ticket].jobs, error)

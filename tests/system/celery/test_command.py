@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 import pika
 import pytest
-from leveret import App
+from leveret import App, PublishUnknown
 from leveret._tasks.publishing import connection_of
 from leveret.celery import Celery
 from leveret.celery.exceptions import OperationalError
@@ -404,7 +404,7 @@ def test_a_send_gives_up_soon_while_rabbitmq_is_away(node, monkeypatch):
         client = connection_of(app.leveret).client()
         proxy.tell("refuse")
         proxy.tell("reset")
-        until(lambda: client.health()[0] == "connecting", "the connection is lost")
+        until(lambda: "during the greeting" in client.health()[1], "the connections are lost, and a new one is refused")
         with pytest.raises(OperationalError, match="retry=False"):
             app.send_task("mail", retry=False)
         began = time.monotonic()
@@ -414,6 +414,22 @@ def test_a_send_gives_up_soon_while_rabbitmq_is_away(node, monkeypatch):
         proxy.tell("accept")
         until(lambda: client.health()[0] == "connected", "the connection is back without a send")
         app.send_task("mail", retry=False)
+        app.leveret.close()
+
+
+@pytest.mark.long("starts RabbitMQ")
+def test_a_send_that_rabbitmq_does_not_confirm_raises_celerys_error(node, monkeypatch):
+    monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)
+    with ProxyProcess(node.port) as proxy:
+        app = Celery("silent", broker=node.url.replace(f":{node.port}", f":{proxy.port}", 1), set_as_current=False)
+        app.conf.update(task_default_queue="celery-silent")
+        app.send_task("mail")
+        proxy.tell("blackhole both")
+        with pytest.raises(OperationalError, match="cannot tell whether") as raised:
+            app.send_task("mail")
+        assert isinstance(raised.value, PublishUnknown)
+        proxy.tell("pass")
+        proxy.tell("reset")
         app.leveret.close()
 
 
