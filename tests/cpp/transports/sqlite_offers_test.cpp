@@ -161,27 +161,29 @@ TEST_F(sqlite_offers, a_sender_that_stops_waiting_takes_back_only_a_message_that
   EXPECT_EQ(consume(1), std::multiset<std::string>{"stored"});
 }
 
-TEST_F(sqlite_offers, a_message_ends_once_if_the_writer_is_killed_before_or_after_its_commit) {
-  for (const bool committed : {false, true}) {
-    for (const bool sender_first : {false, true}) {
-      puppet writer(committed ? "after_commit:KILL" : "before_commit:KILL");
-      writer.ask("open", folder_.url(), kLongLease);
-      puppet& sender = stopped_sender("publish_id", "q", "a");
-      writer.tell("declare", "other");
-      ASSERT_EQ(writer.wait_ended(), SIGKILL);
-      EXPECT_EQ(unfinished(), committed ? 1u : 0u);
-      const bool sender_waits = committed && !sender_first;  // until its job has ended
-      if (!sender_waits) {
-        EXPECT_EQ(go_on(sender), "accepted");
-      }
-      EXPECT_EQ(consume(1), std::multiset<std::string>{"a"});
-      if (sender_waits) {
-        EXPECT_EQ(go_on(sender), "accepted");
-      }
-      EXPECT_EQ(unfinished(), 0u) << "committed " << committed << ", sender first " << sender_first;
-    }
+// Each case has its own file. The upkeep after an earlier case is a transaction, and could collect the offer.
+class sqlite_offers_killed : public sqlite_offers, public ::testing::WithParamInterface<std::tuple<bool, bool>> {};
+
+TEST_P(sqlite_offers_killed, a_message_ends_once_if_the_writer_is_killed_before_or_after_its_commit) {
+  const auto [committed, sender_first] = GetParam();
+  puppet writer(committed ? "after_commit:KILL" : "before_commit:KILL");
+  writer.ask("open", folder_.url(), kLongLease);
+  puppet& sender = stopped_sender("publish_id", "q", "a");
+  writer.tell("declare", "other");
+  ASSERT_EQ(writer.wait_ended(), SIGKILL);
+  EXPECT_EQ(unfinished(), committed ? 1u : 0u);
+  const bool sender_waits = committed && !sender_first;  // until its job has ended
+  if (!sender_waits) {
+    EXPECT_EQ(go_on(sender), "accepted");
   }
+  EXPECT_EQ(consume(1), std::multiset<std::string>{"a"});
+  if (sender_waits) {
+    EXPECT_EQ(go_on(sender), "accepted");
+  }
+  EXPECT_EQ(unfinished(), 0u);
 }
+
+INSTANTIATE_TEST_SUITE_P(each, sqlite_offers_killed, ::testing::Combine(::testing::Bool(), ::testing::Bool()));
 
 TEST_F(sqlite_offers, a_message_ends_once_if_its_writer_is_killed_and_its_consumer_has_another_sidecar) {
   puppet writer("after_commit:KILL");
