@@ -6,12 +6,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from leveret import errors as _errors
 from leveret._base.errors import Outage
 from leveret.celery._refusals import missing_in
 from leveret.errors import SoftTimeLimit
 
 if TYPE_CHECKING:
     from datetime import datetime
+
+BrokerUnavailable = _errors.BrokerUnavailable
+"""Raised when the broker cannot be reached."""
 
 OperationalError = Outage
 """Raised when the broker cannot be reached, or does not confirm a job. As with Celery, the job may be stored."""
