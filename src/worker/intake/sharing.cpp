@@ -454,13 +454,14 @@ void sharing::share(consumed_queue& queue, bool republish) {
   queues_.resize(queue);
   c_.log.log(LEVERET_DEBUG, "messages_shared", {},
              std::to_string(tokens.size()) + " of " + queue.name + ", for workers that have a free thread");
-  for (const delivery_token token : tokens) {
+  for (std::size_t i = 0; i < tokens.size(); ++i) {
+    const delivery_token token = tokens[i];
     const held_delivery& a = held_.at(token);
     // Of many parts only the first keeps its place, so later messages would overtake the others. A message that has
     // just come is split all the same if it has more jobs than there are later messages, because the workers that are
     // free would otherwise get it one after another. So is one that was taken on demand: fewer messages than threads
     // can overtake it.
-    const auto later = std::count_if(tokens.begin(), tokens.end(), [token](auto other) { return other > token; });
+    const std::size_t later = republish ? tokens.size() - 1 - i : i;
     const bool is_old = c_.events.now() - a.since >= c_.settings.long_job;
     const bool stays_whole = c_.can.replaces_in_place && !(queue.on_demand && tokens.size() <= c_.handlers.threads()) &&
                              a.running->started() && later >= (is_old ? 1 : a.running->lines());
