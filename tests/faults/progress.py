@@ -66,6 +66,8 @@ def _ready_times(life: Life) -> Iterator[tuple[float, float]]:
     if life.runs or "cancelled" not in life.outcomes:
         yield life.accepted + options.get("delay", 0), min([end, *(run.began for run in life.runs)])
     for last, run in zip(life.runs, life.runs[1:], strict=False):
+        if any(last.left < time < run.began for time in life.times_of("replay")):
+            continue  # the job was dead in between
         # A worker that is cut off cannot store the retry.
         if last.how == "raised" and all(cut.worker != last.worker for cut in life.story.others["cut off"]):
             yield last.left, min(end, run.began)

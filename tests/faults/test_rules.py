@@ -212,6 +212,7 @@ GOOD = {
     "a parent without its child": Book().parked_parent().do("cancel").saw("cancelled", "parent"),
     "an expiry": Book().send(expires=1).saw("expired"),
     "a death that is seen late": Book().send("payment").fault().note("refused").pulses(60).saw("dead"),
+    "a late replay": Book().send(max_retries=0).run("raised").pulses(20).saw("dead").do("replay").run(),
     "a short wait": Book().send().pulses(10).run().pulses(20),
     "a wait on a busy machine": Book().send().pulses(30, late=1).run(),
     "a wait for a busy worker": Book().send(job="b").begin(worker=2).send().pulses(20).run(),
