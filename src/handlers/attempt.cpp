@@ -384,7 +384,8 @@ void attempt_runner::run(std::string_view line, std::uint32_t index, outcome_sin
   if (!codec_.decode(line, job_, refused_)) return end_refused(index, sink);
   if (job_.says_more) {
     if (!job_.foreign && !job_.id.empty()) take_id(job_.id, index);
-    if (job_.expires_at && !current().is_in_time(sink)) return;
+    // A cancellation comes first, because a look-up may already have called the job cancelled.
+    if (job_.expires_at && !is_cancelled() && !current().is_in_time(sink)) return;
   }
   run_task(sink);
 }

@@ -22,7 +22,7 @@ namespace {
 
 /// How many of a job's last moves are tried before a search. A move names a range of lines, so it may not be its own.
 constexpr std::size_t kLikelyMoves = 4;
-/// A worker stores a job's result within this time.
+/// A worker begins to store a job's result within this time.
 constexpr unix_ms kResultDelay = 2000;
 
 /// A job during its look-up.
@@ -351,7 +351,7 @@ class look_up {
     if (!job.is_cancelled() || job.view.reported_start != 0 || job.view.message->msg.jobs != 1) return false;
     return std::any_of(workers.begin(), workers.end(), [&job](const live_worker& worker) {
       return holds(worker, *job.view.message) && worker.reported > job.cancelled + kResultDelay &&
-             worker.all_running <= worker.running.size();
+             worker.all_running <= worker.running.size() && !worker.may_be_storing(job.view.message->msg.id);
     });
   }
 
@@ -367,6 +367,7 @@ class look_up {
         view.reported_start = found->second.since;
         return nullptr;
       }
+      if (worker.may_be_storing(held.id)) continue;
       const std::vector<std::string>& queues = worker.queues_waiting;
       const bool is_current = worker.reported >= std::max(time_of(held.id), held.due) && !view.message->holder_gone;
       if (is_current && std::find(queues.begin(), queues.end(), held.queue) != queues.end()) backlog = &worker;

@@ -13,6 +13,7 @@ void add_entry(live_worker& worker, std::string_view list, std::string_view entr
   const auto number = [entry](const char* name) { return json::number_of<std::int64_t>(member_of(entry, name)); };
   if (list == "queues") worker.queues.push_back(json::text_of(entry));
   if (list == "running") worker.running[text("id")] = {text("task"), number("since")};
+  if (list == "storing") worker.storing.push_back(json::text_of(entry));
   if (list != "held") return;
   worker.all_running += static_cast<std::size_t>(number("running"));
   if (number("waiting") > 0) worker.queues_waiting.push_back(text("queue"));
@@ -34,6 +35,7 @@ std::vector<live_worker> live_workers(client& broker, client::patience at_most) 
       if (key == "pid") worker.pid = json::number_of<std::int64_t>(value);
       if (key == "tasks") worker.tasks = json::text_of(value);
       if (key == "threads") worker.threads = json::number_of<std::size_t>(value);
+      if (key == "all_storing") worker.all_storing = json::number_of<std::size_t>(value);
       for (json::element_scanner entries(value); entries.next();) add_entry(worker, key, entries.raw_value());
     }
     if (!has_stopped) workers.push_back(std::move(worker));

@@ -1,6 +1,7 @@
 /// What the reports of workers (worker/reporting/worker_report.cpp) say of their jobs and tasks.
 #pragma once
 
+#include <algorithm>
 #include <cstddef>
 #include <cstdint>
 #include <map>
@@ -26,7 +27,13 @@ struct live_worker {
   std::map<std::string, job> running;       ///< by id; a report names only the first 100
   std::size_t all_running = 0;              ///< including the others
   std::vector<std::string> queues_waiting;  ///< those of which it holds jobs that have not started
+  std::vector<std::string> storing;  ///< the messages whose results it is storing; a report names only the first 100
+  std::size_t all_storing = 0;       ///< including the others
 
+  /// Whether jobs of the message may have finished here, although they have no result yet.
+  [[nodiscard]] bool may_be_storing(const std::string& message_id) const {
+    return all_storing > storing.size() || std::find(storing.begin(), storing.end(), message_id) != storing.end();
+  }
   [[nodiscard]] bool has_task(const std::string& task) const {
     return (", " + tasks + ", ").find(", " + task + ", ") != std::string::npos;
   }

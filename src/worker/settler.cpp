@@ -94,15 +94,36 @@ const std::string* settler::route_large(settlement& s, const consumed_queue& fro
   return unknown;
 }
 
+std::function<pending_settlement()> settler::put_aside(pending_settlement&& p) {
+  const auto place = waiting_.emplace(waiting_.end());
+  place->push_back(std::move(p));
+  return [this, place] {
+    pending_settlement taken = std::move(place->front());
+    waiting_.erase(place);
+    return taken;
+  };
+}
+
+std::vector<std::string> settler::storing() const {
+  std::vector<std::string> ids;
+  const auto add = [&ids](const batch& some) {
+    for (const pending_settlement& p : some) {
+      if (p.plan.what.final && !p.message_id.empty()) ids.push_back(p.message_id);
+    }
+  };
+  std::for_each(waiting_.begin(), waiting_.end(), add);
+  add(ready_to_settle_);
+  return ids;
+}
+
 void settler::enqueue(pending_settlement&& p) {
   if (const std::string* const unknown = route_large(p.plan.what, *p.queue)) {
     const std::string name = *unknown;
-    queues_.announce(name,
-                     [this, later = std::make_shared<pending_settlement>(std::move(p))](const maybe_failure& why) {
-                       if (!why) return enqueue(std::move(*later));
-                       on_settled(std::move(*later), {settle_status::failed, why->text}, c_.events.now());
-                       tell_.on_answered();
-                     });
+    queues_.announce(name, [this, take = put_aside(std::move(p))](const maybe_failure& why) {
+      if (!why) return enqueue(take());
+      on_settled(take(), {settle_status::failed, why->text}, c_.events.now());
+      tell_.on_answered();
+    });
     return;
   }
   ready_to_settle_.push_back(std::move(p));
@@ -114,19 +135,21 @@ void settler::enqueue(pending_settlement&& p) {
 
 void settler::flush() {
   flush_posted_ = false;
-  auto batch = std::make_shared<std::vector<pending_settlement>>(std::exchange(ready_to_settle_, {}));
-  ready_to_settle_.reserve(batch->size());
+  const auto sent = waiting_.insert(waiting_.end(), std::exchange(ready_to_settle_, {}));
+  ready_to_settle_.reserve(sent->size());
   std::vector<settlement> what;
-  what.reserve(batch->size());
-  for (pending_settlement& p : *batch) {
+  what.reserve(sent->size());
+  for (pending_settlement& p : *sent) {
     if (p.plan.what.final) faults::hit(faults::point::before_settle);
     what.push_back(p.plan.what);
   }
-  c_.broker.settle(std::move(what), [this, batch](const std::vector<settle_outcome>& outcomes) {
+  c_.broker.settle(std::move(what), [this, sent](const std::vector<settle_outcome>& outcomes) {
+    batch answered = std::move(*sent);
+    waiting_.erase(sent);
     const loop::clock::time_point now = c_.events.now();
-    for (const pending_settlement& p : *batch) ++p.queue->together;
-    for (std::size_t i = 0; i < batch->size(); ++i) on_settled(std::move((*batch)[i]), outcomes[i], now);
-    for (const pending_settlement& p : *batch) {
+    for (const pending_settlement& p : answered) ++p.queue->together;
+    for (std::size_t i = 0; i < answered.size(); ++i) on_settled(std::move(answered[i]), outcomes[i], now);
+    for (const pending_settlement& p : answered) {
       p.queue->together = 0;
       p.queue->last_settled = now;
     }
@@ -175,10 +198,9 @@ void settler::count(const pending_settlement& p) {
 
 void settler::settle_again(pending_settlement&& p) {
   ++settling_;
-  auto again = std::make_shared<pending_settlement>(std::move(p));
-  c_.events.after(c_.settings.settle_retry, [this, again] {
+  c_.events.after(c_.settings.settle_retry, [this, take = put_aside(std::move(p))] {
     --settling_;
-    settle(std::move(*again));
+    settle(take());
   });
 }
 

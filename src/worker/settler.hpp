@@ -4,6 +4,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <list>
 #include <memory>
 #include <set>
 #include <string>
@@ -73,6 +74,8 @@ class settler {
 
   [[nodiscard]] bool is_yielded(const consumed_queue& queue) const { return queues_.is_yielded(queue); }
   [[nodiscard]] bool idle() const noexcept { return settling_ == 0 && releasing_ == 0; }
+  /// The ids of the messages whose last settlement has no answer yet. Their jobs may have finished without a result.
+  [[nodiscard]] std::vector<std::string> storing() const;
   /// Everything that was settled so far.
   [[nodiscard]] const tally& counts() const noexcept { return counts_; }
   [[nodiscard]] loop::clock::time_point last_settled() const noexcept { return last_settled_; }
@@ -80,6 +83,10 @@ class settler {
   [[nodiscard]] unix_ms last_retry_due() const noexcept { return last_retry_due_; }
 
  private:
+  using batch = std::vector<pending_settlement>;
+
+  /// Moves a settlement to `waiting_`. The returned function takes it out again.
+  [[nodiscard]] std::function<pending_settlement()> put_aside(pending_settlement&& p);
   /// Sends large messages to their own queues. Returns a queue that workers cannot find yet, or null.
   const std::string* route_large(settlement& s, const consumed_queue& from) const;
   void enqueue(pending_settlement&& p);
@@ -92,7 +99,8 @@ class settler {
   tracker_context& c_;
   consumed_queues& queues_;
   const listener tell_;
-  std::vector<pending_settlement> ready_to_settle_;
+  batch ready_to_settle_;
+  std::list<batch> waiting_;  ///< for the broker's answer, for a queue, or for the next try
   bool flush_posted_ = false;
   std::size_t settling_ = 0;  ///< settlements without an answer
   std::size_t releasing_ = 0;

@@ -78,6 +78,8 @@ class tracker {
   [[nodiscard]] std::vector<running_job> running(std::size_t most);
   /// The jobs in its messages, by queue.
   [[nodiscard]] std::vector<held_jobs> held();
+  /// See `settler::storing`.
+  [[nodiscard]] std::vector<std::string> storing() const { return settler_.storing(); }
   /// How many notes it has on permits. None while it has no delivery.
   [[nodiscard]] std::size_t gate_notes() const noexcept { return limited_.notes(); }
   /// Whether every queue is subscribed. The transport reports lost connections.

@@ -168,6 +168,9 @@ struct worker::state {
     f.counts = decisions->counts();
     f.running = measured.with_starts(decisions->running(kReportedJobs), events.wall());
     f.held = reported = decisions->held();
+    f.storing = decisions->storing();
+    f.all_storing = f.storing.size();
+    f.storing.resize(std::min<std::size_t>(f.all_storing, kReportedJobs));
     f.marks_begins = broker->behaviour().has_checkpoints && !broker->behaviour().is_database;
     f.has_store = has_reported_store = store->has_store();
     f.has_free_thread = handlers->has_free_thread();

@@ -71,6 +71,12 @@ std::string worker_report(const worker_facts& facts) {
     out.end_object();
   }
   out.end_array();
+  if (facts.all_storing != 0) {
+    out.member("all_storing").uinteger(facts.all_storing);
+    out.member("storing").begin_array();
+    for (const std::string& id : facts.storing) out.string_lossy(id);
+    out.end_array();
+  }
   if (!facts.measures.empty()) {
     out.member("measures").raw_trusted(facts.measures);
   }

@@ -50,9 +50,11 @@ struct worker_facts {
   tally counts;
   std::vector<running_job> running;
   std::vector<held_jobs> held;
-  bool marks_begins = false;  ///< on a broker where other workers may not (message/crashes.hpp)
-  std::string measures;       ///< JSON
-  bool has_store = false;     ///< see store_watch.hpp
+  std::vector<std::string> storing;  ///< the ids of the first messages whose results it is storing
+  std::size_t all_storing = 0;       ///< including the others
+  bool marks_begins = false;         ///< on a broker where other workers may not (message/crashes.hpp)
+  std::string measures;              ///< JSON
+  bool has_store = false;            ///< see store_watch.hpp
   bool has_free_thread = false;
   std::vector<std::string> former_queues;  ///< it reads these too (former_queues.hpp)
 };

@@ -161,6 +161,37 @@ def test_a_job_that_waits_for_its_next_attempt_frees_its_id_when_it_is_cancelled
         assert site.send("remind", "new", id=site.id).result(PATIENCE) == "new"
 
 
+@everywhere
+def test_a_cancelled_job_stays_cancelled_when_it_expires_in_a_worker(site):
+    with site.worker(threads=1):
+        site.send("go_on", "first")
+        job = site.send("remind", "late", expires=3)
+        expires = datetime.now(UTC) + timedelta(seconds=3)
+        until(lambda: site.began() == ["first"], "the first job runs")
+        job.cancel()
+        until(lambda: datetime.now(UTC) > expires, "the job expires")
+        (site.folder / "first").touch()
+        site.send("remind", "last").result(PATIENCE)
+        with pytest.raises(leveret.JobCancelled):
+            job.result(PATIENCE)
+
+
+@pytest.mark.parametrize("site", ["postgresql"], indirect=True)
+def test_a_job_that_has_succeeded_is_not_called_cancelled_while_its_result_is_delayed(site):
+    with site.worker():
+        job = site.send("go_on", "slow")
+        until(lambda: site.began() == ["slow"], "the job runs")
+        job.cancel()
+        site.sql("ALTER TABLE result ADD CONSTRAINT refuse CHECK (false) NOT VALID")
+        (site.folder / "slow").touch()
+        later = datetime.now(UTC) + timedelta(seconds=3)
+        until(lambda: any(each.reported > later for each in site.app.workers()), "the worker reports again")
+        state = job.state()
+        site.sql("ALTER TABLE result DROP CONSTRAINT refuse")
+        assert state == "running"
+        assert job.result(PATIENCE) == "slow"
+
+
 def test_a_dead_job_that_was_cancelled_in_vain_runs_when_it_is_replayed(site):
     with site.worker():
         job = site.send("need", "input")
