@@ -177,19 +177,21 @@ def test_a_cancelled_job_stays_cancelled_when_it_expires_in_a_worker(site):
 
 
 @pytest.mark.parametrize("site", ["postgresql"], indirect=True)
-def test_a_job_that_has_succeeded_is_not_called_cancelled_while_its_result_is_delayed(site):
-    with site.worker():
-        job = site.send("go_on", "slow")
-        until(lambda: site.began() == ["slow"], "the job runs")
-        job.cancel()
+@pytest.mark.parametrize("count", [1, 120])  # a report names only 100
+def test_a_job_that_has_succeeded_is_not_called_cancelled_while_its_result_is_delayed(site, count):
+    with site.worker(threads=count):
+        jobs = [site.send("go_on", "slow") for _ in range(count)]
+        until(lambda: len(site.began()) == count, "the jobs run")
+        for job in jobs:
+            job.cancel()
         site.sql("ALTER TABLE result ADD CONSTRAINT refuse CHECK (false) NOT VALID")
         (site.folder / "slow").touch()
         later = datetime.now(UTC) + timedelta(seconds=3)
         until(lambda: any(each.reported > later for each in site.app.workers()), "the worker reports again")
-        state = job.state()
+        states = {job.state() for job in jobs}
         site.sql("ALTER TABLE result DROP CONSTRAINT refuse")
-        assert state == "running"
-        assert job.result(PATIENCE) == "slow"
+        assert states == {"running"}
+        assert {job.result(PATIENCE) for job in jobs} == {"slow"}
 
 
 def test_a_dead_job_that_was_cancelled_in_vain_runs_when_it_is_replayed(site):
