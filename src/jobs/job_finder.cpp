@@ -22,8 +22,6 @@ namespace {
 
 /// How many of a job's last moves are tried before a search. A move names a range of lines, so it may not be its own.
 constexpr std::size_t kLikelyMoves = 4;
-/// A worker begins to store a job's result within this time.
-constexpr unix_ms kResultDelay = 2000;
 
 /// A job during its look-up.
 struct sought_job {
@@ -44,12 +42,11 @@ struct sought_job {
   [[nodiscard]] bool may_have_started() const {
     return is_held() && (view.message->taken_after == 0 || view.message->taken_after < cancellation);
   }
-};
-
-/// The jobs of a held message that, by its worker's last report, have not started.
-struct unstarted_jobs {
-  std::set<std::string> ids;
-  unix_ms reported = 0;
+  /// Whether the worker knew of the job's cancellation at its last report. Times cannot tell: see `is_exact` in
+  /// control.hpp.
+  [[nodiscard]] bool is_cancelled_in(const live_worker& worker) const {
+    return is_cancelled() && cancellation != 0 && worker.last_cancellation >= cancellation;
+  }
 };
 
 job_state state_in(message_state place) {
@@ -321,36 +318,39 @@ class look_up {
     if (held.empty()) return;
     const std::vector<live_worker> workers = live_workers(broker());
     std::map<const browsed_message*, const live_worker*> backlogs;
+    std::vector<job_id> others;
     for (sought_job* job : held) {
       if (const live_worker* worker = find_holder(job->view, workers)) backlogs[job->view.message.get()] = worker;
-      if (is_dropped(*job, workers)) job->view.state = job_state::cancelled;
+      if (is_dropped(*job, workers)) others.push_back(job->view.id);
     }
-    std::vector<job_id> others;
     for (const auto& [message, worker] : backlogs) {
       for (const auto& [id, running] : worker->running) others.push_back(job_id::stored(id));
       read_job_lines(message->msg.id, message->msg.data.view(),
                      [&others](const std::string& id, std::string_view) { others.push_back(job_id::stored(id)); });
     }
+    // After the reports, so that it has the result of a job that they no longer name.
     const std::map<std::string, job_view> stored = read_stored(others, false);
-    std::map<const browsed_message*, unstarted_jobs> unstarted;
+    std::map<const browsed_message*, std::set<std::string>> unstarted;
     for (const auto& [message, worker] : backlogs) unstarted[message] = find_unstarted(*message, *worker, stored);
     for (sought_job* job : held) {
       job_view& view = job->view;
-      const unstarted_jobs& waiting = unstarted[view.message.get()];
-      if (view.reported_start != 0 || waiting.ids.count(view.id.text()) == 0) continue;
-      // A job that began before its cancellation may still succeed. By now it would be in the report, or have a result.
-      const bool never_starts =
-          job->is_cancelled() && waiting.reported > job->cancelled && wall_clock_now() > job->cancelled + kResultDelay;
-      view.state = never_starts ? job_state::cancelled : job_state::queued;
-      view.worker.clear();
+      if (view.reported_start == 0 && unstarted[view.message.get()].count(view.id.text()) != 0) {
+        view.state = job->is_cancelled_in(*backlogs.at(view.message.get())) ? job_state::cancelled : job_state::queued;
+        view.worker.clear();
+      }
+      if (is_dropped(*job, workers) && !has_other_end(stored.at(view.id.text()))) view.state = job_state::cancelled;
     }
   }
 
-  /// Whether a worker has the job's own message, and did not run it well after its cancellation.
+  static bool has_other_end(const job_view& stored) {
+    return is_finished(stored.state) && stored.state != job_state::cancelled;
+  }
+
+  /// Whether a worker has the job's own message, knows of its cancellation, and neither runs it nor stores its result.
   static bool is_dropped(const sought_job& job, const std::vector<live_worker>& workers) {
-    if (!job.is_cancelled() || job.view.reported_start != 0 || job.view.message->msg.jobs != 1) return false;
+    if (job.view.reported_start != 0 || job.view.message->msg.jobs != 1) return false;
     return std::any_of(workers.begin(), workers.end(), [&job](const live_worker& worker) {
-      return holds(worker, *job.view.message) && worker.reported > job.cancelled + kResultDelay &&
+      return holds(worker, *job.view.message) && job.is_cancelled_in(worker) &&
              worker.all_running <= worker.running.size() && !worker.may_be_storing(job.view.message->msg.id);
     });
   }
@@ -375,9 +375,10 @@ class look_up {
     return backlog;
   }
 
+  /// The jobs of a held message that, by its worker's last report, have not started.
   /// Jobs start in the order of their lines. Each thread that was free, or has become free, may have taken one more.
-  static unstarted_jobs find_unstarted(const browsed_message& held, const live_worker& worker,
-                                       const std::map<std::string, job_view>& stored) {
+  static std::set<std::string> find_unstarted(const browsed_message& held, const live_worker& worker,
+                                              const std::map<std::string, job_view>& stored) {
     std::vector<std::string> open;
     read_job_lines(held.msg.id, held.msg.data.view(), [&](const std::string& id, std::string_view) {
       if (!is_finished(stored.at(id).state)) open.push_back(id);
@@ -391,10 +392,10 @@ class look_up {
     }
     const bool in_turn = is_ordered(held.msg.queue);
     if (in_turn) free = std::min<std::size_t>(free, 1);
-    unstarted_jobs unstarted{{}, worker.reported};
+    std::set<std::string> unstarted;
     for (std::string& id : open) {
       const bool is_named = worker.running.count(id) != 0;
-      if (free == 0 && !is_named) unstarted.ids.insert(std::move(id));
+      if (free == 0 && !is_named) unstarted.insert(std::move(id));
       if (free != 0 && (in_turn || !is_named)) --free;
     }
     return unstarted;

@@ -35,6 +35,7 @@ std::vector<live_worker> live_workers(client& broker, client::patience at_most) 
       if (key == "pid") worker.pid = json::number_of<std::int64_t>(value);
       if (key == "tasks") worker.tasks = json::text_of(value);
       if (key == "threads") worker.threads = json::number_of<std::size_t>(value);
+      if (key == "last_cancellation") worker.last_cancellation = json::number_of<std::int64_t>(value);
       if (key == "all_storing") worker.all_storing = json::number_of<std::size_t>(value);
       for (json::element_scanner entries(value); entries.next();) add_entry(worker, key, entries.raw_value());
     }

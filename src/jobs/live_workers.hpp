@@ -24,6 +24,7 @@ struct live_worker {
   std::vector<std::string> queues;  ///< as the broker names them
   std::string tasks;                ///< separated by ", "
   std::size_t threads = 0;
+  std::int64_t last_cancellation = 0;       ///< see `cancellation_watch::last_applied`
   std::map<std::string, job> running;       ///< by id; a report names only the first 100
   std::size_t all_running = 0;              ///< including the others
   std::vector<std::string> queues_waiting;  ///< those of which it holds jobs that have not started

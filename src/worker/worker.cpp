@@ -25,6 +25,7 @@
 #include "worker/recovery/store_watch.hpp"
 #include "worker/reporting/measures.hpp"
 #include "worker/reporting/progress_box.hpp"
+#include "worker/reporting/reporter.hpp"
 #include "worker/tracker.hpp"
 
 namespace leveret::core {
@@ -34,7 +35,6 @@ namespace {
 constexpr std::chrono::milliseconds kProgressEvery{100};
 constexpr std::chrono::hours kProgressTtl{24};
 constexpr std::chrono::milliseconds kLookForPauses{500};
-constexpr std::chrono::milliseconds kLookForRest{500};
 constexpr std::chrono::milliseconds kLookForStop{100};
 constexpr std::chrono::milliseconds kLookForDelivery{20};
 constexpr std::chrono::milliseconds kLookForLockout{500};
@@ -85,11 +85,7 @@ struct worker::state {
   unix_ms started = 0;
   bool has_given_queues = false;
   bool is_measurable = false;  // guarded by `newest_mutex`
-  bool reports_ended = false;  // used on the loop, like the next one
-  bool report_failed = false;
-  unix_ms last_report = 0;
-  std::vector<held_jobs> reported;
-  bool has_reported_store = false;
+  unix_ms last_report = 0;     // used on the loop
 
   // Destroyed in reverse order: the pool's threads end before the transport to which they post, and the loop ends last.
   thread_loop events;
@@ -102,6 +98,7 @@ struct worker::state {
   std::unique_ptr<dropped_limits> dropped;
   std::unique_ptr<cancellation_watch> cancellations;
   std::unique_ptr<store_watch> store;
+  std::unique_ptr<reporter> reports;
 
   mutable std::mutex mutex;  // guards everything below; never locked during calls
   std::condition_variable changed;
@@ -115,6 +112,7 @@ struct worker::state {
   state(worker_options o, const registry& t, log_sink& l) : options(std::move(o)), tasks(t), log(l) {}
 
   void take_cancelled(const cancelled_job& job) {
+    if (job.number != 0) cancellations->hear_of(job.number);
     if (!jobs.cancelled.add(job.id, job.time, job.terminate)) return;
     if (job.terminate) handlers->cancel(terminated_id(job.id), jobs.cancelled.time_of(terminated_id(job.id)));
     handlers->cancel(job.id, jobs.cancelled.time_of(job.id));
@@ -167,12 +165,13 @@ struct worker::state {
     f.stopping = handlers->stopping().load();
     f.counts = decisions->counts();
     f.running = measured.with_starts(decisions->running(kReportedJobs), events.wall());
-    f.held = reported = decisions->held();
+    f.held = decisions->held();
     f.storing = decisions->storing();
     f.all_storing = f.storing.size();
     f.storing.resize(std::min<std::size_t>(f.all_storing, kReportedJobs));
     f.marks_begins = broker->behaviour().has_checkpoints && !broker->behaviour().is_database;
-    f.has_store = has_reported_store = store->has_store();
+    f.has_store = store->has_store();
+    f.cancellation = cancellations->last_applied();
     f.has_free_thread = handlers->has_free_thread();
     // An erasure names no job, so all earlier errors go, once dashboards have had the time to count them.
     measured.forget_errors_until(std::min(paused->erased_at(), events.wall() - 2 * options.report_every.count()));
@@ -180,10 +179,15 @@ struct worker::state {
     return f;
   }
 
+  [[nodiscard]] reporter::summary look_for_changes() {
+    store->check();
+    return {decisions->held(), store->has_store(), cancellations->last_applied()};
+  }
+
   void begin_reports() {
     if (started != 0) return;
     started = events.wall();
-    if (options.report_every.count() > 0) report_itself();
+    if (options.report_every.count() > 0) reports->start(options.report_every);
   }
 
   /// Jobs of the first queues run while later ones are declared, and the worker may stop before the last one.
@@ -207,29 +211,6 @@ struct worker::state {
     });
   }
 
-  /// Runs on the loop, repeatedly until the worker stops.
-  void report_itself() {
-    if (reports_ended) return;
-    report r{kReportWorker, report_id, worker_report(facts()), {}, 0, kReportTtl};
-    broker->control().publish_report(std::move(r), [this](const maybe_failure& why) {
-      if (why && !report_failed) log.log(LEVERET_WARNING, "report_failed", {}, why->text);
-      report_failed = why.has_value();
-    });
-    report_later(events.now() + options.report_every, reported);
-  }
-
-  /// Reports earlier than `due` if its jobs have changed and then come to rest, because counts of queues use them. So
-  /// it does if it has lost its store, or has it again.
-  void report_later(loop::clock::time_point due, std::vector<held_jobs> seen) {
-    events.at(std::min(due, events.now() + kLookForRest), [this, due, seen = std::move(seen)] {
-      if (reports_ended) return;
-      store->check();
-      if (events.now() >= due || store->has_store() != has_reported_store) return report_itself();
-      std::vector<held_jobs> now = decisions->held();
-      now == seen&& now != reported ? report_itself() : report_later(due, std::move(now));
-    });
-  }
-
   /// Runs on the loop.
   void tell_progress() {
     for (auto& [id, note] : jobs.box.take()) {
@@ -239,15 +220,6 @@ struct worker::state {
             if (why) log.log(LEVERET_DEBUG, "progress_lost", id, why->text);
           });
     }
-  }
-
-  /// Reports that the worker has ended, and its last jobs, for programs that read reports only from time to time.
-  void report_end() {
-    reports_ended = true;
-    worker_facts last = facts();
-    last.stopped = true;
-    report r{kReportWorker, report_id, worker_report(last), {}, 0, kReportTtl};
-    broker->control().publish_report(std::move(r), [](const maybe_failure&) {});
   }
 
   /// Needs `newest_mutex`.
@@ -368,6 +340,9 @@ void worker::start() {
   s.store = std::make_unique<store_watch>(*s.broker, s.events, s.report_id, [&s](const std::set<std::string>& queues) {
     s.decisions->set_yielded(queues);
   });
+  s.reports =
+      std::make_unique<reporter>(*s.broker, s.events, s.log, s.report_id,
+                                 reporter::source{[&s] { return s.facts(); }, [&s] { return s.look_for_changes(); }});
   s.former = std::make_unique<former_queues>(*s.broker, s.events, s.log, *s.paused, *s.decisions);
   s.former->declare(s.options, s.tasks, s.has_given_queues);
   s.dropped = std::make_unique<dropped_limits>(*s.broker, s.events, s.log, *s.paused, s.options.queues, s.tasks,
@@ -515,7 +490,7 @@ worker_summary worker::stop(std::chrono::milliseconds grace) {
     std::promise<void> told;
     s.events.post([&s, &told] {
       s.tell_progress();
-      s.report_end();
+      s.reports->end();
       told.set_value();
     });
     told.get_future().wait();

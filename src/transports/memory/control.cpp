@@ -176,7 +176,7 @@ cancel_outcome cancel(connection& c, const cancellation& job, unix_ms now, touch
   }
   if (!removed) {
     if (job.frees_id()) b.claimed.release_key({key_of_id(job.message_id), job.id});
-    b.cancelled.push_back({job.id, job.terminate, time});
+    b.cancelled.push_back({job.id, job.terminate, time, static_cast<std::int64_t>(b.cancelled.size()) + 1});
     b.cancelled_at[job.id] = std::max(b.cancelled_at[job.id], time);
     for (const listener& l : b.listeners) {
       l.owner->call([to = l.on_cancelled, told = b.cancelled.back()] { (*to)(told); });

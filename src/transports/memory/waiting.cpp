@@ -84,10 +84,10 @@ found_messages find_message(broker& b, const message_search& search, unix_ms now
   for (const std::string& job : jobs) {
     if (b.cancelled_at.count(job) == 0) continue;
     cancelled_job& latest = found.cancelled.emplace_back(cancelled_job{job, false, b.cancelled_at.at(job)});
-    for (std::size_t i = 0; i < b.cancelled.size(); ++i) {
-      if (b.cancelled[i].id != job) continue;
-      latest.terminate = latest.terminate || b.cancelled[i].terminate;
-      latest.number = static_cast<std::int64_t>(i) + 1;
+    for (const cancelled_job& each : b.cancelled) {
+      if (each.id != job) continue;
+      latest.terminate = latest.terminate || each.terminate;
+      latest.number = each.number;
     }
   }
   return found;

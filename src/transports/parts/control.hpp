@@ -32,7 +32,7 @@ struct cancelled_job {
   std::string id;
   bool terminate = false;
   unix_ms time = 0;         ///< of the cancellation. It does not concern jobs that got the id later: see id_since.hpp
-  std::int64_t number = 0;  ///< set by `find_message`. Later cancellations have higher ones
+  std::int64_t number = 0;  ///< later cancellations have higher ones. 0 on RabbitMQ
 };
 enum class cancel_outcome {
   ended,  ///< it was waiting: it is removed or will be skipped, and its result is stored

@@ -21,6 +21,9 @@ bool cancellation_watch::has_stood_still() {
 
 void cancellation_watch::tick() {
   loop_.after(kTick, [this] { tick(); });
+  if (std::exchange(heard_at_tick_, heard_) != heard_) {
+    loop_.after(kResultDelay, [this, number = heard_] { applied_ = number; });
+  }
   if (has_stood_still()) outdated_ = true;
   if (outdated_ && !reading_) {
     waited_ = {};

@@ -71,6 +71,7 @@ std::string worker_report(const worker_facts& facts) {
     out.end_object();
   }
   out.end_array();
+  if (facts.cancellation != 0) out.member("last_cancellation").integer(facts.cancellation);
   if (facts.all_storing != 0) {
     out.member("all_storing").uinteger(facts.all_storing);
     out.member("storing").begin_array();

@@ -52,6 +52,7 @@ struct worker_facts {
   std::vector<held_jobs> held;
   std::vector<std::string> storing;  ///< the ids of the first messages whose results it is storing
   std::size_t all_storing = 0;       ///< including the others
+  std::int64_t cancellation = 0;     ///< see `cancellation_watch::last_applied`
   bool marks_begins = false;         ///< on a broker where other workers may not (message/crashes.hpp)
   std::string measures;              ///< JSON
   bool has_store = false;            ///< see store_watch.hpp

@@ -194,6 +194,22 @@ def test_a_job_that_has_succeeded_is_not_called_cancelled_while_its_result_is_de
         assert {job.result(PATIENCE) for job in jobs} == {"slow"}
 
 
+@pytest.mark.parametrize("site", ["postgresql"], indirect=True)
+def test_a_running_job_is_not_called_cancelled_because_of_a_report_from_before_its_start(site):
+    with site.worker():
+        job = site.send("go_on", "chosen", id=site.id, delay=3600)
+        later = datetime.now(UTC) + timedelta(seconds=3)
+        until(lambda: any(each.reported > later for each in site.app.workers()), "the worker reports again")
+        site.sql("ALTER TABLE report ADD CONSTRAINT refuse CHECK (false) NOT VALID")
+        command("jobs", "run-now", site.id, "--url", site.url)
+        until(lambda: site.began() == ["chosen"], "the job runs")
+        command("jobs", "cancel-all", "--queue", site.queue, "--yes", "--url", site.url)
+        state = job.state()
+        (site.folder / "chosen").touch()
+        assert state == "running"
+        assert job.result(PATIENCE) == "chosen"
+
+
 def test_a_dead_job_that_was_cancelled_in_vain_runs_when_it_is_replayed(site):
     with site.worker():
         job = site.send("need", "input")

@@ -143,6 +143,8 @@ def test_jobs_that_are_cancelled_in_a_busy_worker_are_not_counted(broker, tmp_pa
         jobs[1].cancel()
         jobs[2].cancel()
         until(lambda: counts() == [(1, 1)], "one job is queued")
+        if not broker.url.startswith("amqp"):
+            until(lambda: jobs[1].state() == "cancelled", "the worker's report tells that the job will not start")
         if broker.url.startswith("postgresql"):
             url, _, schema = broker.url.partition("?schema=")
             with psycopg.connect(url, options=f"-c search_path={schema}") as database:

@@ -376,7 +376,7 @@ void consumer::read_cancelled(session& db) {
     std::vector<cancelled_job> jobs;
     for (const row& each : db.call("v1_cancelled", {read_cancelled_, kCancelledPage})) {
       read_cancelled_ = each.number(0);
-      jobs.push_back({each.text(1), each.flag(2), each.number(3)});
+      jobs.push_back({each.text(1), each.flag(2), each.number(3), read_cancelled_});
     }
     more = jobs.size() == kCancelledPage;
     driver_.events().post([on = on_cancelled_, jobs = std::move(jobs)]() mutable {

@@ -222,7 +222,7 @@ std::vector<cancelled_job> store::cancelled_after(std::int64_t& cursor, std::siz
   rows r = cancelled_after_.query(cursor, static_cast<std::int64_t>(limit));
   while (r.next()) {
     cursor = r.integer(0);
-    out.push_back({std::string(r.text(1)), r.integer(2) != 0, r.integer(3) - kCancelledTtl});
+    out.push_back({std::string(r.text(1)), r.integer(2) != 0, r.integer(3) - kCancelledTtl, cursor});
   }
   return out;
 }
