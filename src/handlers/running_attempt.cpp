@@ -131,6 +131,13 @@ void running_attempt::catch_end(outcome_sink& sink, job_state state, unix_ms sin
   next.park(sink, wait);
 }
 
+unix_ms running_attempt::after_cancellation() const {
+  const unix_ms since = cancellable_since(line);
+  if (settings.control == nullptr || !settings.control->is_cancelled(who.id, since)) return 0;
+  const unix_ms cancelled = settings.control->cancelled_at(who.id);  // first, or it could pass a termination
+  return settings.control->is_terminated(who.id, since) ? 0 : cancelled + 1;
+}
+
 bool running_attempt::decide_catch(outcome_sink& sink, std::optional<unix_ms> next_start,
                                    const std::optional<next_attempt>& next) const {
   if (next && (next->ends_cancelled || next->ends_expired)) {
@@ -140,11 +147,10 @@ bool running_attempt::decide_catch(outcome_sink& sink, std::optional<unix_ms> ne
     last.started = has_run ? started : 0;
     last.end_otherwise(sink, next->ends_expired ? line_fate::expired : line_fate::cancelled, error,
                        retry_count + (has_run ? 1 : 0));
-  } else if (const unix_ms since = cancellable_since(line);
-             settings.control != nullptr && settings.control->is_cancelled(who.id, since)) {
-    const unix_ms cancelled = settings.control->cancelled_at(who.id);  // first, or it could pass a termination
-    if (settings.control->is_terminated(who.id, since)) return false;
-    catch_end(sink, job_state::cancelled, cancelled + 1);
+  } else if (settings.control != nullptr && settings.control->is_cancelled(who.id, cancellable_since(line))) {
+    const unix_ms since = after_cancellation();
+    if (since == 0) return false;
+    catch_end(sink, job_state::cancelled, since);
   } else if (next_start && expires_at && *next_start >= *expires_at) {
     catch_end(sink, job_state::expired, 0);
   } else {
@@ -162,6 +168,14 @@ void running_attempt::end(outcome_sink& sink, leveret_outcome outcome, std::stri
     marked = next->progressed ? progressed(line) : with_steps(std::string(line));
     ended.line = marked;
     if (next->progressed) ended.retry_count = 0;
+  }
+  const bool goes_on = outcome == LEVERET_RETRY_AFTER && next && (next->wait || !next->charged);
+  if (catches && outcome != LEVERET_SUCCEEDED && !goes_on && !caught_state(line).empty()) {
+    // The undo has failed. That counts, even if the job was cancelled again in the meantime.
+    if (const unix_ms since = after_cancellation(); since != 0) {
+      marked = with_caught(ended.line, job_state::cancelled, since);
+      ended.line = marked;
+    }
   }
   if (outcome == LEVERET_RETRY_AFTER && next && next->holds_rates) ended.holds = hold_rates(delay_ms, next->held_name);
   ended.decide(sink, outcome, result, complete, failure, delay_ms, next);

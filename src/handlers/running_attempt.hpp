@@ -45,6 +45,8 @@ struct running_attempt {
   [[nodiscard]] std::vector<rate_hold> hold_rates(std::int64_t delay_ms, const std::optional<std::string>& only) const;
   void decide(outcome_sink& sink, leveret_outcome outcome, std::string_view result, bool complete,
               std::string_view failure, std::int64_t delay_ms, const std::optional<next_attempt>& next) const;
+  /// The time just after the job's cancellation, for `with_caught`. 0 if it has no new one, or was terminated.
+  [[nodiscard]] unix_ms after_cancellation() const;
   /// For a task that catches cancellations. Returns false if the attempt ends as those of other tasks do.
   [[nodiscard]] bool decide_catch(outcome_sink& sink, std::optional<unix_ms> next_start,
                                   const std::optional<next_attempt>& next) const;

@@ -169,6 +169,23 @@ def test_the_undo_has_waits_retries_and_children_which_a_second_cancel_leaves_al
     assert (job.state(), done[1:]) == ("cancelled", ["remove 7 for JobCancelled", "refund", "flaky", "by Ann"])
 
 
+@pytest.mark.parametrize("retries", [1, 3])
+def test_a_failure_of_the_undo_counts_although_the_job_is_cancelled_again_meanwhile(app, start, done, child, retries):
+    def undo(running):
+        done.append("tried")
+        if done.count("tried") == 2:
+            app.job(running.id).cancel()
+        raise OSError
+
+    flow = undoing(app, done, waits(child)["receive"], undo, max_retries=retries, backoff=1)
+    engine = start()
+    job = flow.send()
+    engine.run_until_idle()
+    job.cancel()
+    engine.advance(3600)
+    assert (job.state(), done.count("tried")) == ("dead", retries + 2)  # a new step has reset the count once
+
+
 @pytest.mark.parametrize("has_begun", [False, True])
 def test_terminate_ends_the_job_and_its_undo_at_once(app, start, done, child, has_begun):
     undo = waits(child)["call"]
