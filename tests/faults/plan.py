@@ -66,7 +66,7 @@ SETUPS = {
 "store" stands for results by id and idempotency keys. "sql" adds steps, children, limits, lists and notes of begins.
 """
 STORES = {"rabbitmq+store": ("sqlite", "postgresql"), "rabbitmq+redis": ("redis",)}
-NETWORKS = {"loopback": "delay 0 0", "50 ms away": "delay 0.025 1", "late now and then": "delay 0.05 0.05"}
+NETWORKS = {"loopback": "delay 0 0", "50 ms away": "latency 0.025", "late now and then": "delay 0.05 0.05"}
 """The command for the proxies between workers and their broker."""
 
 

@@ -16,7 +16,9 @@ As a program it prints the port it listens on, then takes one command a line on 
                     packet (``up``) or of the next one to the client (``down``), and at the packet's end at the latest
 ``cut-size``        answers ``ok N``: the size of the packet that ``cut-at`` has cut, or 0 if it has not happened yet
 ``uncut``           forget the ``cut`` and ``cut-at`` that have not happened yet
-``delay S CHANCE``  hold back this share of all packets, in both directions, for S seconds
+``delay S CHANCE``  hold back this share of all packets, in both directions, for S seconds. Later packets
+                    wait meanwhile, so this also limits the bytes per second
+``latency S``       on new connections, each packet takes S seconds, however many are on their way
 ``refuse``          accept no more: new connections are reset at once
 ``garble TEXT``     reverse the first TEXT that each new connection sends: with a user name, the server refuses logins
 ``accept``          accept again, and garble no more
@@ -37,6 +39,7 @@ import socket
 import struct
 import subprocess
 import sys
+import time
 from dataclasses import dataclass
 from typing import Self
 
@@ -67,6 +70,7 @@ class Proxy:
         self._refusing = False
         self._next: list[int] = []
         self.delay = (0.0, 0.0)
+        self.latency = 0.0
         self.garbled = b""
         self.cuts = 0
         self.cut = Cut()
@@ -140,13 +144,16 @@ class Proxy:
         if self._next:
             link.left = self._next.pop()
         self._links.add(link)
+        lines = [_LongLine(each, self.latency) for each in (reader, up_reader)] if self.latency else []
+        up, down = lines or (reader, up_reader)
         ways = [
-            asyncio.create_task(self._forward(link, reader, up_writer, "up")),
-            asyncio.create_task(self._forward(link, up_reader, writer, "down")),
+            asyncio.create_task(self._forward(link, up, up_writer, "up")),
+            asyncio.create_task(self._forward(link, down, writer, "down")),
         ]
         # The wait is cancelled when the program exits, which is not an error.
         with contextlib.suppress(asyncio.CancelledError):
             await asyncio.wait(ways, return_when=asyncio.FIRST_COMPLETED)
+        ways += [line.filling for line in lines]
         for way in ways:
             way.cancel()
         with contextlib.suppress(asyncio.CancelledError):
@@ -154,7 +161,9 @@ class Proxy:
         link.end(reset=False)
         self._links.discard(link)
 
-    async def _forward(self, link: _Link, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, way: str) -> None:
+    async def _forward(
+        self, link: _Link, reader: asyncio.StreamReader | _LongLine, writer: asyncio.StreamWriter, way: str
+    ) -> None:
         gate, garbled = self._open[way], self.garbled if way == "up" else b""
         while data := await reader.read(CHUNK):
             if garbled and garbled in data:
@@ -186,6 +195,25 @@ class Proxy:
             await writer.drain()
         # A black hole also holds back the end of the stream.
         await gate.wait()
+
+
+class _LongLine:
+    """Reads ahead, and gives out each packet some seconds after it has come."""
+
+    def __init__(self, reader: asyncio.StreamReader, seconds: float) -> None:
+        self._packets: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(64)  # like TCP's window
+        self.filling = asyncio.create_task(self._fill(reader, seconds))
+
+    async def _fill(self, reader: asyncio.StreamReader, seconds: float) -> None:
+        with contextlib.suppress(OSError):
+            while data := await reader.read(CHUNK):
+                await self._packets.put((time.monotonic() + seconds, data))
+        await self._packets.put((0, b""))
+
+    async def read(self, _size: int) -> bytes:
+        due, data = await self._packets.get()
+        await asyncio.sleep(due - time.monotonic())
+        return data
 
 
 class _Link:
@@ -258,6 +286,8 @@ def _obey(proxy: Proxy, words: list[str]) -> str:  # noqa: C901, PLR0912 - a cas
             proxy.uncut()
         case ["delay", seconds, chance]:
             proxy.delay = (float(seconds), float(chance))
+        case ["latency", seconds]:
+            proxy.latency = float(seconds)
         case [("refuse" | "accept") as how]:
             proxy.refuse(refusing=how == "refuse")
             proxy.garbled = b""
