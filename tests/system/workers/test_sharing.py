@@ -60,7 +60,8 @@ def test_jobs_leave_a_long_one_whose_message_was_returned(node: RabbitNode, tmp_
         until(broker.effects, "the long job runs")
         for n in range(1, 4):
             broker.send({"task": "effect", "args": [path, n]})
-        with broker.worker(effects, threads=1):
+        with broker.worker(effects, threads=1) as other:
             until(lambda: len(broker.effects()) == 4, "the short jobs run while the long one does")
+            assert other.stop()["succeeded"] == 3  # a kill could come before their acknowledgements
             gate.touch()
     assert broker.times_run() == dict.fromkeys(range(4), 1)
