@@ -106,13 +106,14 @@ std::function<pending_settlement()> settler::put_aside(pending_settlement&& p) {
 
 std::vector<std::string> settler::storing() const {
   std::vector<std::string> ids;
-  const auto add = [&ids](const batch& some) {
+  const auto add = [&ids](const auto& some) {
     for (const pending_settlement& p : some) {
       if (p.plan.what.final && !p.message_id.empty()) ids.push_back(p.message_id);
     }
   };
   std::for_each(waiting_.begin(), waiting_.end(), add);
   add(ready_to_settle_);
+  add(window_.kept());
   return ids;
 }
 
@@ -127,6 +128,10 @@ void settler::enqueue(pending_settlement&& p) {
     return;
   }
   ready_to_settle_.push_back(std::move(p));
+  plan_flush();
+}
+
+void settler::plan_flush() {
   if (flush_posted_) return;
   flush_posted_ = true;
   // After the current task, so that everything that has ended by then shares one transaction.
@@ -135,6 +140,8 @@ void settler::enqueue(pending_settlement&& p) {
 
 void settler::flush() {
   flush_posted_ = false;
+  const settle_window::share share = window_.admit(ready_to_settle_);
+  if (ready_to_settle_.empty()) return;
   const auto sent = waiting_.insert(waiting_.end(), std::exchange(ready_to_settle_, {}));
   ready_to_settle_.reserve(sent->size());
   std::vector<settlement> what;
@@ -143,7 +150,8 @@ void settler::flush() {
     if (p.plan.what.final) faults::hit(faults::point::before_settle);
     what.push_back(p.plan.what);
   }
-  c_.broker.settle(std::move(what), [this, sent](const std::vector<settle_outcome>& outcomes) {
+  c_.broker.settle(std::move(what), [this, sent, share](const std::vector<settle_outcome>& outcomes) {
+    window_.on_answer(share);
     batch answered = std::move(*sent);
     waiting_.erase(sent);
     const loop::clock::time_point now = c_.events.now();

@@ -5,7 +5,6 @@
 #include <cstdint>
 #include <functional>
 #include <list>
-#include <memory>
 #include <set>
 #include <string>
 #include <unordered_set>
@@ -14,23 +13,11 @@
 
 #include "worker/intake/consumed_queue.hpp"
 #include "worker/intake/consumed_queues.hpp"
+#include "worker/pending_settlement.hpp"
+#include "worker/settle_window.hpp"
 #include "worker/tracker_context.hpp"
 
 namespace leveret::core {
-
-struct pending_settlement {
-  planned plan;
-  consumed_queue* queue = nullptr;
-  std::string message_id{};  ///< set if a later message with this id is a copy
-  std::size_t same = 0;      ///< see same_as
-  std::uint32_t lines = 0;   ///< 0: did not run here, and says nothing about the speed
-  loop::clock::time_point since{};
-  std::size_t parks = 0;                       ///< jobs that wait for a permit afterwards
-  std::shared_ptr<pending_settlement> next{};  ///< a failed checkpoint that is tried again after this one
-  /// Its message, if late_successes.hpp applies to it.
-  std::shared_ptr<const message> succeeded_once{};
-  loop::clock::time_point succeeded_at{};
-};
 
 /// What a message must have in common with an earlier one, in addition to its id, to count as its copy.
 [[nodiscard]] std::size_t same_as(const consumed_queue& queue, const delivery& d);
@@ -51,7 +38,7 @@ class settler {
     std::function<void(planned&)> on_holds;
   };
   settler(tracker_context& context, consumed_queues& queues, listener tell)
-      : c_(context), queues_(queues), tell_(std::move(tell)) {}
+      : c_(context), queues_(queues), tell_(std::move(tell)), window_(context, [this] { plan_flush(); }) {}
 
   /// Everything that is settled in one task of the loop shares a transaction. A delivery of a yielded queue is released
   /// instead if none of its jobs has run.
@@ -69,6 +56,8 @@ class settler {
   void on_lost(delivery_token token);
   /// Turns the plan's ended jobs into notices of its settlement.
   void add_notices(planned& plan);
+  /// Hands the broker what may go now, after the current task.
+  void plan_flush();
   /// Counts and logs a stored settlement.
   void count(const pending_settlement& p);
 
@@ -100,6 +89,7 @@ class settler {
   consumed_queues& queues_;
   const listener tell_;
   batch ready_to_settle_;
+  settle_window window_;
   std::list<batch> waiting_;  ///< for the broker's answer, for a queue, or for the next try
   bool flush_posted_ = false;
   std::size_t settling_ = 0;  ///< settlements without an answer

@@ -359,6 +359,7 @@ void tracker::stop(std::function<void()> drained) {
   c_.stopping = true;
   drained_ = std::move(drained);
   queues_.stop();
+  settler_.plan_flush();
   limited_.park_next();
   quarantine_.look();
   for (auto& [token, a] : held_) {

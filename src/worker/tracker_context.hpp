@@ -42,8 +42,13 @@ struct tracker_settings {
   std::chrono::milliseconds burst_check{50};
   std::chrono::milliseconds remote_burst_check{250};
   std::chrono::milliseconds settle_retry{1'000};
-  std::chrono::milliseconds look_again{1'000};  ///< for shards, after a message has reported more of them
-  std::chrono::milliseconds ask_again{1'000};   ///< for the tasks of other workers
+  std::size_t large_settlement = 64u << 10;  ///< bytes; a smaller one does not count in settle_window.hpp
+  /// That window has so many bytes, or as many as the broker takes in so long, if that is more.
+  std::size_t settle_window = 1u << 20;
+  std::chrono::milliseconds settle_window_time{250};
+  std::chrono::milliseconds settle_stall{5'000};  ///< without an answer for so long, it lets all go
+  std::chrono::milliseconds look_again{1'000};    ///< for shards, after a message has reported more of them
+  std::chrono::milliseconds ask_again{1'000};     ///< for the tasks of other workers
   std::chrono::milliseconds unsubscribe_patience{2'000};
   std::chrono::milliseconds alone_patience{10'000};      ///< see quarantine.hpp
   std::chrono::milliseconds lost_outcomes_stay{60'000};  ///< see lost_deliveries.hpp

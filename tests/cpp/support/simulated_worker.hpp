@@ -51,6 +51,7 @@ struct plan {
   bool burst = false;
   bool priorities = false;  // some jobs have one; workers hear of their queues a while after they have started
   bool limits = false;      // the same for the queue of jobs with permits
+  bool remote = false;      // and each settlement counts as large, so that the worker sends one at a time
   [[nodiscard]] const char* queue() const { return ordered ? kOrderedQueue : kQueue; }
   std::vector<std::string> more_queues;
   milliseconds time{0};         // of every attempt; 0: as the dice say
@@ -184,10 +185,17 @@ class faulty_transport final : public forwarding_transport {
   faulty_transport(worker_process& process, std::unique_ptr<transport> inner)
       : forwarding_transport(std::move(inner)), process_(process) {}
 
+  [[nodiscard]] broker_behaviour behaviour() const override {
+    broker_behaviour can = broker_->behaviour();
+    can.remote = is_remote;
+    return can;
+  }
   subscription_id subscribe(const std::string& queue, window w, subscriber events) override;
   void settle(std::vector<settlement> settlements, std::function<void(std::vector<settle_outcome>)> then) override;
 
   [[nodiscard]] transport& inner() { return *broker_; }
+
+  bool is_remote = false;
 
  private:
   worker_process& process_;
@@ -212,6 +220,9 @@ struct worker_process {
     settings.most = p.held;
     settings.tasks = &tasks;
     settings.burst = p.burst;
+    broker.is_remote = p.remote;
+    settings.large_settlement = settings.settle_window = 1;
+    settings.settle_window_time = {};
     decisions =
         std::make_unique<tracker>(broker, l, *threads, settings, seeded_random(d.bits()), log, running.stopping);
     l.post([this] { decisions->start([](const maybe_failure& why) { EXPECT_FALSE(why) << why->text; }); });

@@ -104,6 +104,7 @@ class world {
     plan_.ordered = seed % 5 == 0;
     plan_.priorities = seed % 3 == 0 && !plan_.ordered;
     plan_.limits = seed % 7 < 2 && !plan_.ordered;
+    plan_.remote = seed % 11 < 3;
     plan_.threads = 1 + static_cast<std::uint32_t>(dice_.below(4));
     plan_.held = {1 + static_cast<std::uint32_t>(dice_.below(8)), 1u << 20};
     plan_.workers = 1 + dice_.below(3);

@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "base/faults.hpp"
+#include "message/large.hpp"
 #include "message/queue_names.hpp"
 #include "transports/in_place.hpp"
 #include "transports/postgresql/client/message_rows.hpp"
@@ -155,8 +156,10 @@ std::vector<consumer::ending_at> consumer::choose_endings(session& db) {
     } else if (e->is_alone) {
       if (chosen.empty()) return {e};
     } else {
+      const std::size_t size = bytes_to_store(e->what);
+      if (size > kSmallBytes && !chosen.empty()) break;  // the others would wait for it
       chosen.push_back(e);
-      bytes += bytes_to_store(e->what);
+      bytes += size;
     }
   }
   return chosen;
