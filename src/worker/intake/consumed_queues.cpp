@@ -413,10 +413,14 @@ bool consumed_queues::consuming() const {
 
 // Workers find the queue by a fact, as they find those of priorities. So do workers that no longer declare the limit.
 void consumed_queues::announce(const std::string& name, const transport::done& then) {
-  const auto done = [this, name, then](const maybe_failure& why) {
+  std::vector<transport::done>& callers = announcing_[name];
+  callers.push_back(then);
+  if (callers.size() > 1) return;
+  const auto done = [this, name](const maybe_failure& why) {
+    const std::vector<transport::done> waiting = std::move(announcing_.extract(name).mapped());
     if (!why) priorities_.insert(name);
     if (!why && needs_fact(name) && !c_.stopping) add_priorities();
-    then(why);
+    for (const transport::done& each : waiting) each(why);
   };
   c_.broker.declare(name, [this, name, done](const transport::declared&, const maybe_failure& why) {
     if (why) return done(why);

@@ -41,7 +41,8 @@ class consumed_queues {
   void find_priorities(std::set<std::string> queues);
   /// Consumes these queues too, with all that belongs to them, until a call does not name them any more.
   void set_former(const std::set<std::string>& queues);
-  /// Makes sure that all workers find a queue for large jobs, or for jobs with permits.
+  /// Makes sure that all workers find a queue for large jobs, or for jobs with permits. Calls for the same queue
+  /// share their requests, because results wait for them.
   void announce(const std::string& name, const transport::done& then);
   void consume_too(const std::string& name);
   /// A broker that pushes gives an ordered queue to one consumer for good. This lets the next one have it. Call it
@@ -88,6 +89,7 @@ class consumed_queues {
   std::set<std::string> yielded_;
   std::set<std::string> priorities_;    ///< queues of high or low priority and of permits, of any worker
   std::map<std::string, bool> former_;  ///< all that `set_former` has added, and whether they are still wanted
+  std::map<std::string, std::vector<transport::done>> announcing_;  ///< the callers that wait, by queue
   const consumed_queue* only_ = nullptr;
   std::size_t subscribed_ = 0;
   bool starting_ = false;    ///< subscribes to `queues_`, one after another
