@@ -53,11 +53,11 @@ void batch_call::begin(const registered_task& task, const leveret_call& of_call,
     running_attempt attempt = attempt_of(*m);
     attempt.started = 0;
     outcome_sink& sink = outcomes_.of(place);
-    if (!attempt.is_in_time(sink)) continue;
+    // A cancellation comes before the expiry, because a look-up may already have called the job cancelled.
     if (settings_.control != nullptr && settings_.control->cancelled_at(m->id) != 0 &&
         settings_.control->is_cancelled(m->id, id_since(line))) {
       attempt.end_otherwise(sink, line_fate::cancelled, {}, attempt.retry_count);
-    } else if (attempt.is_within_limits(task, sink)) {
+    } else if (attempt.is_in_time(sink) && attempt.is_within_limits(task, sink)) {
       frames_.push_back(&m->frame);
     }
   }

@@ -2,6 +2,7 @@
 
 import json
 import os
+import threading
 import uuid
 from datetime import UTC, datetime, timedelta
 
@@ -174,6 +175,29 @@ def test_a_cancelled_job_stays_cancelled_when_it_expires_in_a_worker(site):
         site.send("remind", "last").result(PATIENCE)
         with pytest.raises(leveret.JobCancelled):
             job.result(PATIENCE)
+
+
+@pytest.mark.parametrize("site", ["sqlite"], indirect=True)
+def test_a_cancelled_job_stays_cancelled_when_it_expires_before_its_call(site):
+    calls, may_end = [], threading.Event()
+
+    @site.app.batch_task(name="remind_all", queue=site.queue, size=1)
+    def remind_all(texts: list[str]) -> list[str]:
+        calls.append(texts)
+        may_end.wait(PATIENCE)
+        return texts
+
+    with site.app.worker(threads=1):
+        remind_all.send("first")
+        until(lambda: calls, "the first call runs")
+        job = remind_all.options(expires=1).send("late")
+        expires = datetime.now(UTC) + timedelta(seconds=1)
+        until(lambda: datetime.now(UTC) > expires, "the job expires")
+        job.cancel()
+        until(lambda: job.state() == "cancelled", "a look-up calls it cancelled")
+        may_end.set()
+        remind_all.send("last").result(PATIENCE)
+    assert site.app.job(job.id).state() == "cancelled"
 
 
 @pytest.mark.parametrize("site", ["postgresql"], indirect=True)
