@@ -25,7 +25,8 @@ settle_window::share settle_window::admit(std::vector<pending_settlement>& ready
     ready.push_back(std::move(kept_.front()));
   }
   unanswered_ += sent.bytes;
-  if (!kept_.empty() && !stall_timer_) stall_timer_ = c_.events.after(c_.settings.settle_stall, [this] { on_stall(); });
+  if (!kept_.empty() && stall_timer_ == 0)
+    stall_timer_ = c_.events.after(c_.settings.settle_stall, [this] { on_stall(); });
   return sent;
 }
 
@@ -36,13 +37,13 @@ void settle_window::on_answer(const share& sent) {
   const std::chrono::duration<double> took = c_.events.now() - sent.since + std::chrono::milliseconds(1);
   const double carried = static_cast<double>(sent.ahead + sent.bytes) * (c_.settings.settle_window_time / took);
   size_ = std::max(c_.settings.settle_window, static_cast<std::size_t>(carried));
-  if (stall_timer_) c_.events.cancel(*std::exchange(stall_timer_, std::nullopt));
+  c_.events.cancel(std::exchange(stall_timer_, 0));
   if (!kept_.empty()) on_room_();
 }
 
 // What was sent may wait for a lock or a silent queue, which must not hold up other jobs. So it no longer counts.
 void settle_window::on_stall() {
-  stall_timer_.reset();
+  stall_timer_ = 0;
   ++stalls_;
   unanswered_ = 0;
   size_ = c_.settings.settle_window;

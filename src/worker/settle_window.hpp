@@ -10,7 +10,6 @@
 #include <cstdint>
 #include <deque>
 #include <functional>
-#include <optional>
 #include <utility>
 #include <vector>
 
@@ -47,7 +46,7 @@ class settle_window {
   std::size_t unanswered_ = 0;  ///< bytes of large settlements that were sent since the last stall
   std::uint64_t stalls_ = 0;
   bool is_stalled_ = false;
-  std::optional<loop::timer_id> stall_timer_;
+  loop::timer_id stall_timer_ = 0;  ///< 0: none
 };
 
 }  // namespace leveret::core
