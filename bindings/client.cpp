@@ -263,7 +263,13 @@ void init_client(nb::module_& m) {
       .def("take_results", &take_results, nb::arg("ids"), nb::arg("seconds"),
            "Returns (message id, first line, last line, lines) for each chunk that has arrived. Waits up to `seconds` "
            "for the first one, or forever with None.")
-      .def("forget_results", blocking(&core::client::forget_results), nb::arg("ids"))
+      .def(
+          "forget_results",
+          [](const client_handle& self, const std::vector<std::string>& ids) {
+            if (self.is_abandoned() || Py_IsInitialized() == 0) return;
+            without_gil(self, [&](core::client& c) { c.forget_results(ids); });
+          },
+          nb::arg("ids"), "For finalizers too: does nothing after a fork, or while the interpreter shuts down.")
       .def(
           "fetch_results",
           [](const client_handle& self, const std::vector<std::string>& ids) {

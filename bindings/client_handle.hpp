@@ -103,6 +103,7 @@ class client_handle {
     if (client_) static_cast<void>(new (std::nothrow) std::shared_ptr<core::client>(std::move(client_)));
     client_.reset();
   }
+  [[nodiscard]] bool is_abandoned() const noexcept { return !client_; }
 
  private:
   struct captured_message {

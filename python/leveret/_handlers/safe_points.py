@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 import sys
+import weakref
 from typing import TYPE_CHECKING, Any
 
 from leveret import _core
@@ -25,6 +26,8 @@ ASK_AGAIN = 0.005
 
 _LOCKS = frozenset({"_lock", "_updating"})
 """The names that Leveret gives the locks that jobs share."""
+_WITH_FINALIZERS = frozenset({weakref.WeakKeyDictionary.__module__, weakref.WeakSet.__module__})
+"""Their callbacks run when an object is dropped, and Python ignores an exception in them."""
 _PAUSES = 20
 _get_ident = original("get_ident")
 _awaited: set[int] = set()
@@ -76,6 +79,8 @@ def _await_interrupt(thread: int) -> None:
 
 def _is_safe(frame: FrameType | None) -> bool:
     """Return whether a thread with this innermost frame may be interrupted."""
+    if frame is not None and frame.f_globals.get("__name__") in _WITH_FINALIZERS:
+        return False
     innermost, pauses, exempt = frame, False, ""
     while frame is not None:
         code, module = frame.f_code, str(frame.f_globals.get("__name__"))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 from contextlib import suppress
-from sys import is_finalizing
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -50,6 +50,15 @@ _AHEAD = 100
 """For how many jobs `look_ahead` asks the store."""
 _TOLD_AFTER = 1.0
 """Seconds after which a warning is logged if a handler waits here."""
+
+
+class _CalledWhenDropped(partial[None]):
+    """Calls a function of the core when nothing refers to this object any more.
+
+    No Python code may run then. Python ignores an exception in a finalizer, so Ctrl-C or an interrupt would be lost.
+    """
+
+    __del__ = partial.__call__
 
 
 class Outcomes:
@@ -99,15 +108,9 @@ class Outcomes:
         self._stored = stored
         self._returns = returns
         self._generation = connection.generation
-
-    def __del__(self) -> None:
-        """Tell the connection to drop the results of these jobs, because no `Job` refers to them any more."""
-        if is_finalizing():
-            return
-        # A closed or inherited connection receives no results, and a copy that failed has no attributes.
-        with suppress(Exception):
-            if self.wanted and not self._stored:
-                self._client.forget_results([message for message, _ in self.messages])
+        if wanted and not stored:
+            self._forget = _CalledWhenDropped(client.forget_results, [message for message, _ in messages])
+            """Tells the connection to drop the results when no `Job` refers to them any more."""
 
     @property
     def kept(self) -> Kept:

@@ -8,10 +8,11 @@ import sys
 import threading
 import time
 import uuid
+import weakref
 
 import leveret
 import pytest
-from leveret._handlers import interrupts
+from leveret._handlers import interrupts, safe_points
 from leveret._handlers.interrupts import limited
 from leveret._jobs.connection import Connection
 from support.processes import PATIENCE, until
@@ -121,6 +122,36 @@ def test_a_handler_that_hardly_leaves_shared_code_is_interrupted_and_leaves_no_l
     other.start()
     other.join(PATIENCE)
     assert not other.is_alive()
+
+
+def test_dropped_jobs_run_no_python_code_in_which_an_interrupt_would_be_ignored(app):
+    @app.task
+    def double(number: int) -> int:
+        return 2 * number
+
+    jobs = [double.send(1), double.send_many([(1,), (2,)])]
+    with app.worker():
+        assert (jobs[0].result(PATIENCE), list(jobs[1].results(PATIENCE))) == (2, [2, 4])
+    outcomes, called = weakref.ref(jobs[0]._outcomes), []
+    sys.setprofile(lambda frame, event, _: event == "call" and called.append(frame.f_code.co_qualname))
+    jobs.clear()
+    sys.setprofile(None)
+    assert (outcomes(), called) == (None, [])
+
+
+@pytest.mark.parametrize("make", [weakref.WeakSet, lambda kept: weakref.WeakValueDictionary(enumerate(kept))])
+def test_an_interrupt_waits_for_the_callback_of_a_weak_reference(make):
+    kept, answers = [threading.Event()], []
+    weak = make(kept)
+
+    def ask(frame, event, _argument):
+        if event == "call":
+            answers.append(safe_points._is_safe(frame))
+
+    sys.setprofile(ask)
+    kept.clear()
+    sys.setprofile(None)
+    assert (len(weak), answers) == (0, [False])
 
 
 def test_a_cancellation_at_a_handlers_end_leaves_no_limit_for_the_next_job(monkeypatch):
