@@ -266,9 +266,9 @@ def _crashed(life: Life) -> float | None:
     return next((time for time, state, _ in life.ends if state == "dead"), None)
 
 
-def _met_a_pause(life: Life) -> bool:
+def _met_a_pause(life: Life, death: float) -> bool:
     """Tell whether a payment or its retry was sent while workers cancelled their consumers, so that it was returned."""
-    sent = life.runs[-1].left if life.runs else life.accepted
+    sent = max((run.left for run in life.runs if run.began < death), default=life.accepted)  # a replay runs later
     pauses = (each.time for each in life.story.actions if each.action == "pause")
     return life.starts_once and any(abs(sent - time) < LAST_SECOND for time in pauses)
 
@@ -284,7 +284,8 @@ def check_reasons(life: Life) -> Iterator[Breach]:
         return
     faults = [fault for fault in story.faults if fault.since < time and fault.time + CUT_OFF > life.planned.time]
     if not faults:
-        yield Breach(1, life.name, "it is dead, and had retries left", "crossed a pause" * _met_a_pause(life), time)
+        kind = "crossed a pause" * _met_a_pause(life, time)
+        yield Breach(1, life.name, "it is dead, and had retries left", kind, time)
     elif life.starts_once:
         for run in life.runs:
             if run.how == "returned" and run.left < time and not any(_is_near(story, run, each) for each in faults):

@@ -432,6 +432,8 @@ def test_a_job_that_is_cancelled_in_a_run_may_be_counted_for_a_while() -> None:
 def test_a_pause_excuses_only_a_payment_of_that_moment_without_a_store() -> None:
     assert excuses_of(Book("rabbitmq").send("payment").do("pause").saw("dead")).startswith("RabbitMQ without")
     assert rules_of(Book("rabbitmq").send("payment").later().do("pause").saw("dead")) == {1}
+    replayed = Book("rabbitmq").send("payment").do("pause").saw("dead").later().do("replay").run()
+    assert excuses_of(replayed).startswith("RabbitMQ without")
     for setup in ("rabbitmq+store", "rabbitmq+redis"):
         assert rules_of(Book(setup).send("payment").do("pause").saw("dead")) == {1}
 
