@@ -5,9 +5,11 @@
 #include <chrono>
 #include <string>
 #include <utility>
+#include <vector>
 
 #include "cpp/support/program.hpp"
 #include "cpp/support/session.hpp"
+#include "message/large.hpp"
 #include "transports/postgresql/driver/gathering.hpp"
 
 namespace leveret::test::postgresql_rounds_test {
@@ -71,6 +73,26 @@ TEST(postgresql_rounds, jobs_and_settlements_wait_ten_milliseconds_unless_a_call
   EXPECT_EQ(jobs.delivered(), 10u);
   notify(core::postgresql::kCallerWaits);
   EXPECT_EQ(jobs.delivered(), 15u);
+}
+
+TEST(postgresql_rounds, a_small_settlement_shares_its_transaction_with_no_large_one_behind_it) {
+  auto& server = testing_support::postgresql_server::shared();
+  const auto transactions_with = [&](std::size_t bytes) {
+    const std::string url = server.new_url();
+    session worker(url);
+    worker.declare("jobs");
+    worker.declare("next");
+    worker.must_publish(make_messages("jobs", 2));
+    subscription jobs(worker, "jobs", {2, 1u << 20});
+    std::vector<core::settlement> both(2);
+    for (core::settlement& each : both) each.token = jobs.next().token;
+    both[0].publish = {make_message("next", "1\n")};
+    both[1].publish = {make_message("next", std::string(bytes - 1, '2') + '\n')};
+    for (const auto& outcome : worker.settle(std::move(both))) EXPECT_EQ(outcome.status, core::settle_status::settled);
+    return server.sql("SELECT count(DISTINCT xid) FROM " + url.substr(url.rfind('=') + 1) + ".ready");
+  };
+  EXPECT_EQ(transactions_with(2), "1");
+  EXPECT_EQ(transactions_with(core::kSmallBytes + 1), "2");
 }
 
 }  // namespace

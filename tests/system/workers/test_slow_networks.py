@@ -22,9 +22,14 @@ def behind_slow_proxy(stack, url):
     return url.replace(f":{port}", f":{proxy.port}")
 
 
-@pytest.mark.parametrize("server", ["postgresql", "rabbitmq"])
-def test_a_small_result_does_not_wait_for_all_large_ones(server, url_on, request, tmp_path):
-    url = request.getfixturevalue("node").add_vhost(tmp_path.name) if server == "rabbitmq" else url_on(server)
+@pytest.fixture(params=["postgresql", "rabbitmq"])
+def url(request, url_on, tmp_path):
+    if request.param == "rabbitmq":
+        return request.getfixturevalue("node").add_vhost(tmp_path.name)
+    return url_on(request.param)
+
+
+def test_a_small_result_does_not_wait_for_all_large_ones(url):
     all_run, may_end = threading.Barrier(LARGE_JOBS + 1), threading.Event()
 
     def large():
@@ -51,3 +56,21 @@ def test_a_small_result_does_not_wait_for_all_large_ones(server, url_on, request
     assert results.count(VALUE) == LARGE_JOBS
     place = results.index(None)
     assert place < LARGE_JOBS - 2
+
+
+def test_a_worker_that_stops_stores_the_large_results_that_wait_in_it(url):
+    all_run = threading.Barrier(LARGE_JOBS)
+
+    def large():
+        all_run.wait(PATIENCE)
+        return VALUE
+
+    with ExitStack() as stack:
+        far = stack.enter_context(leveret.App(behind_slow_proxy(stack, url)))
+        near = stack.enter_context(leveret.App(url))
+        far.task(name="large")(large)
+        send = near.task(name="large")(large).send
+        with far.worker(threads=LARGE_JOBS, grace=PATIENCE):
+            ends = near.as_completed([send() for _ in range(LARGE_JOBS)], timeout=PATIENCE)
+            first = next(ends)  # by now, the others wait for the network
+        assert [each.job.result() for each in (first, *ends)].count(VALUE) == LARGE_JOBS
