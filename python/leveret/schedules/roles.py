@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from leveret.schedules.state import ROLES
+from leveret._base import clock
+from leveret.schedules.state import ROLES, roll_call
 
 if TYPE_CHECKING:
     from leveret._core import Client
@@ -40,6 +41,8 @@ class Role:
     def seek(self) -> None:
         """Take the role if it is free, or keep it."""
         if self._ask() and not self.held:
+            if ROLES + self._name in self._facts.values:  # the last leader is gone without a roll call of its own
+                self._client.set_facts([roll_call(clock.now())])
             self._facts.write(self._client, [(ROLES + self._name, self._me)])
 
     def confirm(self) -> bool:

@@ -166,6 +166,16 @@ def test_the_old_version_applies_again_after_a_rollback(site, end, seconds):
     assert site.advance(60) == ["old"]
 
 
+@pytest.mark.parametrize(("leads", "seconds"), [(True, 1), (False, 75)])
+def test_the_schedule_of_a_killed_version_stops_sooner_if_its_worker_was_the_leader(site, leads, seconds):
+    often = {"when": leveret.every(seconds=1, overlap=True)}
+    workers = [site.start(["kept", "removed"][: 1 + is_old], **often) for is_old in (leads, not leads)]
+    assert "removed" in site.advance(3)
+    site.suspend(workers[not leads])
+    site.advance(seconds)
+    assert set(site.advance(10)) == {"kept"}
+
+
 def test_an_application_without_a_worker_sends_nothing_until_it_is_back(site):
     site.start(["post"], name="blog")
     shop = site.start(["order"], name="shop")
