@@ -58,7 +58,7 @@ class _CalledWhenDropped(partial[None]):
     No Python code may run then. Python ignores an exception in a finalizer, so Ctrl-C or an interrupt would be lost.
     """
 
-    __del__ = partial.__call__
+    __del__ = partial[None].__call__
 
 
 class Outcomes:

@@ -132,7 +132,7 @@ def test_dropped_jobs_run_no_python_code_in_which_an_interrupt_would_be_ignored(
     jobs = [double.send(1), double.send_many([(1,), (2,)])]
     with app.worker():
         assert (jobs[0].result(PATIENCE), list(jobs[1].results(PATIENCE))) == (2, [2, 4])
-    outcomes, called = weakref.ref(jobs[0]._outcomes), []
+    outcomes, called = weakref.ref(jobs[0]._outcomes), []  # noqa: SLF001 - to see that it is dropped
     sys.setprofile(lambda frame, event, _: event == "call" and called.append(frame.f_code.co_qualname))
     jobs.clear()
     sys.setprofile(None)
@@ -142,11 +142,11 @@ def test_dropped_jobs_run_no_python_code_in_which_an_interrupt_would_be_ignored(
 @pytest.mark.parametrize("make", [weakref.WeakSet, lambda kept: weakref.WeakValueDictionary(enumerate(kept))])
 def test_an_interrupt_waits_for_the_callback_of_a_weak_reference(make):
     kept, answers = [threading.Event()], []
-    weak = make(kept)
+    weak, is_safe = make(kept), vars(safe_points)["_is_safe"]
 
     def ask(frame, event, _argument):
         if event == "call":
-            answers.append(safe_points._is_safe(frame))
+            answers.append(is_safe(frame))
 
     sys.setprofile(ask)
     kept.clear()
