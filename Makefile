@@ -1,6 +1,6 @@
 # Each target is one command. The script that it calls documents what it needs and does.
 SHELL := /bin/bash
-PYTHON ?= python3
+PYTHON ?= scripts/python
 ARGS ?=
 T ?= policies_test
 MINUTES ?= 10
@@ -8,6 +8,8 @@ DAYS ?= 50
 CUTS ?= 65536
 # CMake and Ninja from pip, if scripts/setup had to install them.
 export PATH := $(CURDIR)/.venv/build-tools:$(PATH)
+# C++ tests start their servers with python3.
+cpp-test soak: export PATH := $(CURDIR)/.venv/bin:$(PATH)
 
 .PHONY: help setup demo demo-rabbitmq test test-more test-all test-longest test-threads test-shaken analyze cpp-test faults model soak mutants test-brokers test-postgresql test-hosts test-examples test-musl test-arm64 wheel test-wheel docs check format bench fuzz clean
 
@@ -27,8 +29,8 @@ demo-rabbitmq: ## run the demo on a temporary RabbitMQ on loopback; installs the
 	@$(PYTHON) scripts/setup --rabbitmq
 	@exec .venv/bin/python scripts/demo_rabbitmq $(ARGS)
 
-clean: ## remove build output and .venv
-	rm -rf --one-file-system build .venv .setup.lock .mypy_cache .ruff_cache .pytest_cache .hypothesis dist
+clean: ## remove build output, .venv and .python
+	rm -rf --one-file-system build .venv .python .setup.lock .mypy_cache .ruff_cache .pytest_cache .hypothesis dist
 	find . -name __pycache__ -not -path './.git/*' -prune -exec rm -rf {} +
 
 ##@ Check a change
@@ -91,7 +93,7 @@ soak: ## run make model, faults for MINUTES=10 per broker, break workflows, then
 
 mutants: ## insert bugs one at a time, and check that a test catches each: about an hour; ARGS=rule for those of the model test
 	@$(PYTHON) scripts/setup --test
-	@scripts/mutants $(ARGS)
+	@PATH=$(CURDIR)/.venv/bin:$$PATH scripts/mutants $(ARGS)
 
 fuzz: ## feed random bytes to the parsers: the codec, AMQP properties, SQLite files, PostgreSQL URLs, HTTP; ARGS="--seconds 600 rows"
 	@$(PYTHON) scripts/setup --test
@@ -106,7 +108,7 @@ test-postgresql: ## run the tests of PostgreSQL with version 14 and the newest (
 	@$(PYTHON) scripts/setup --test
 	@scripts/test_postgresql $(ARGS)
 
-test-hosts: ## test the package, web servers and frozen time with the oldest and the newest Python (needs micromamba or conda)
+test-hosts: ## test the package, web servers and frozen time with the newest Python of conda-forge (needs micromamba or conda)
 	@$(PYTHON) scripts/setup --test
 	@scripts/test_hosts $(ARGS)
 
@@ -116,15 +118,15 @@ test-examples: ## test the framework examples against the real frameworks from P
 test-musl: ## build Python and Leveret against musl, as Alpine has it, and run the Python and system tests (needs root)
 	@scripts/test_musl $(ARGS)
 
-test-arm64: ## cross-build for ARM64, and run the demo and the C++ tests under qemu (needs root)
+test-arm64: ## cross-build for ARM64, and run the demo and the C++ tests under qemu (needs root and micromamba)
 	@scripts/test_arm64 $(ARGS)
 
 ##@ Prepare a release
 
-wheel: ## build the source distribution and wheels for every supported Python, in dist/
+wheel: ## build the source distribution and the wheel, in dist/
 	@$(PYTHON) scripts/make_wheel
 
-test-wheel: ## build the wheels and test each on a minimal Debian (needs root)
+test-wheel: ## build the wheel and test it on a minimal Debian 12 and 13 (needs root)
 	@$(PYTHON) scripts/test_wheel $(RELEASES)
 
 docs: ## build the documentation site in build/site

@@ -1,6 +1,6 @@
 /// What the files of the extension module share. Each `init_…` function adds the names of one subject to the module.
 ///
-/// Uses only Python's stable ABI of 3.12, so that a single wheel works for that version and all later ones.
+/// Uses only Python's stable ABI of 3.15, so that a single wheel works for that version and all later ones.
 #pragma once
 
 #include <nanobind/nanobind.h>

@@ -7,11 +7,9 @@
 namespace leveret::bindings {
 namespace {
 
-#ifdef Py_LIMITED_API
 // Set when the module is loaded. Never freed, because pools may outlive static objects.
 nb::handle g_context_copy;
 nb::handle g_context_run;
-#endif
 
 /// Exact to a few milliseconds, and several times as fast as the exact clock.
 std::chrono::nanoseconds coarse_now() noexcept {
@@ -34,32 +32,19 @@ void call_each(nb::handle function, const nb::iterator& items, nb::handle contex
 }  // namespace
 
 nb::object copy_context(nb::handle context) {
-#ifdef Py_LIMITED_API
   PyObject* const copy = call_one(g_context_copy, context);
-#else
-  PyObject* const copy = PyContext_Copy(context.ptr());
-#endif
   if (copy == nullptr) throw nb::python_error();
   return nb::steal(copy);
 }
 
 PyObject* call_in_context(PyObject** slots, std::size_t positional, PyObject* names) {
-#ifdef Py_LIMITED_API
   return PyObject_Vectorcall(g_context_run.ptr(), slots, 2 + positional, names);
-#else
-  if (PyContext_Enter(slots[0]) != 0) return nullptr;
-  PyObject* result = PyObject_Vectorcall(slots[1], slots + 2, positional | PY_VECTORCALL_ARGUMENTS_OFFSET, names);
-  if (PyContext_Exit(slots[0]) != 0) Py_CLEAR(result);
-  return result;
-#endif
 }
 
 void init_contexts(nb::module_& m) {
-#ifdef Py_LIMITED_API
   const nb::object type = nb::module_::import_("contextvars").attr("Context");
   g_context_copy = nb::getattr(type, "copy").release();
   g_context_run = nb::getattr(type, "run").release();
-#endif
   m.def("call_each", &call_each, nb::arg("function"), nb::arg("items"), nb::arg("context"), nb::arg("seconds"),
         nb::sig("def call_each(function: collections.abc.Callable[[typing.Any], object], "
                 "items: collections.abc.Iterator[typing.Any], context: contextvars.Context, seconds: float) -> None"),

@@ -35,16 +35,6 @@ void call_on_new_thread(const char* function, std::string_view argument) {
   }).detach();
 }
 
-void withdraw_from(unsigned long ident) noexcept {
-  PyThreadState_SetAsyncExc(ident, nullptr);
-#if PY_VERSION_HEX < 0x030C0000
-  try {
-    call_on_new_thread("clear_pending", {});
-  } catch (const std::exception&) {  // NOLINT(bugprone-empty-catch): without a thread, the next interrupt clears it
-  }
-#endif
-}
-
 /// The innermost frame of a thread, or None. No Python code runs here, so no other thread does.
 nb::object frame_of(unsigned long ident) {
   const nb::handle current_frames = PySys_GetObject("_current_frames");  // documented, in spite of its name
@@ -95,7 +85,7 @@ struct interrupts {
     interruptible_thread* const thread =
         all().find([ident](const interruptible_thread* each) { return each->ident_ == ident; });
     if (thread == nullptr) {
-      error.is_none() ? withdraw_from(ident) : static_cast<void>(PyThreadState_SetAsyncExc(ident, error.ptr()));
+      PyThreadState_SetAsyncExc(ident, error.is_none() ? nullptr : error.ptr());
     } else if (error.is_none()) {
       thread->withdraw();
     } else {
@@ -184,7 +174,7 @@ void interruptible_thread::raise(PyObject* error) {
 }
 
 void interruptible_thread::withdraw() noexcept {
-  if (!by_signal_) withdraw_from(ident_);
+  if (!by_signal_) PyThreadState_SetAsyncExc(ident_, nullptr);
   Py_XDECREF(std::exchange(raised_, nullptr));
 }
 

@@ -1,7 +1,7 @@
 # leveret._core, and the plugin that `leveret demo` runs. The install prefix is the Python package's folder.
 
-# For Python 3.12 and later scikit-build-core asks for the stable ABI: `wheel.py-api` in pyproject.toml.
-find_package(Python 3.11 REQUIRED COMPONENTS Interpreter Development.Module ${SKBUILD_SABI_COMPONENT})
+# scikit-build-core asks for the stable ABI: `wheel.py-api` in pyproject.toml.
+find_package(Python 3.15 REQUIRED COMPONENTS Interpreter Development.Module ${SKBUILD_SABI_COMPONENT})
 if(NOT nanobind_DIR)
   # scikit-build-core sets nanobind_DIR. With plain CMake, get it from the interpreter.
   execute_process(COMMAND "${Python_EXECUTABLE}" -m nanobind --cmake_dir
@@ -33,7 +33,7 @@ if(LEVERET_BINDINGS)
   # libstdc++ would take the place of those that conda's Python and its modules need.
   target_link_options(_core PRIVATE LINKER:--disable-new-dtags)
   # bindings/shutdown.cpp says why.
-  target_link_options(_core PRIVATE LINKER:--wrap=__cxa_atexit,--wrap=__cxa_thread_atexit,--wrap=__gxx_personality_v0)
+  target_link_options(_core PRIVATE LINKER:--wrap=__cxa_atexit,--wrap=__cxa_thread_atexit)
   install(TARGETS _core LIBRARY DESTINATION .)
 endif()
 

@@ -380,7 +380,7 @@ def document_paths(files: list[str]) -> Iterator[Breach]:
                 if path.rstrip("/") not in there:
                     yield Breach(name, number, "document-paths", f"{path} does not exist")
             for path, function in NAMED_FUNCTION.findall(line):
-                if path in there and not re.search(rf"\b{function}\(", "\n".join(lines(path))):
+                if path in there and not re.search(rf"\b{function}[(\[]", "\n".join(lines(path))):
                     yield Breach(name, number, "document-paths", f"{path} has no {function}")
 
 

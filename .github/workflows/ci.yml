@@ -18,20 +18,14 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        debian: [12, 13]
+        debian: [bookworm, trixie]
     runs-on: ubuntu-24.04
     container:
-      image: debian:${{ matrix.debian }}
+      image: python:3.15-slim-${{ matrix.debian }}
       options: --privileged # tests mount file systems, and a step below changes a kernel setting
-      volumes:
-        - /usr/share/miniconda:/usr/share/miniconda # the runner's conda
     timeout-minutes: 90
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make python3
-      - name: Install micromamba, with which the stage new-python gets its Python
-        run: |
-          /usr/share/miniconda/bin/conda create --quiet --yes --prefix /opt/micromamba --override-channels --channel conda-forge micromamba
-          ln -s /opt/micromamba/bin/micromamba /usr/local/bin/
+      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false

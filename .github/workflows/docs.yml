@@ -19,10 +19,10 @@ jobs:
   build:
     runs-on: ubuntu-24.04
     container:
-      image: debian:13
+      image: python:3.15-slim-trixie
     timeout-minutes: 20
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make python3 python3-venv
+      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false

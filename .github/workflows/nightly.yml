@@ -18,23 +18,25 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        debian: [12, 13]
+        debian: [bookworm, trixie]
         target: [test-longest, test-threads, test-shaken, analyze, test-brokers, test-postgresql, test-hosts, test-examples, test-musl, test-arm64, soak, mutants, fuzz, docs]
     runs-on: ubuntu-24.04
     container:
-      image: debian:${{ matrix.debian }}
+      image: python:3.15-slim-${{ matrix.debian }}
       options: --privileged # tests mount file systems and trace processes, and a step below changes a kernel setting
       volumes:
         - /usr/share/miniconda:/usr/share/miniconda # the runner's conda
     timeout-minutes: 350
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make python3
+      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make
       - if: matrix.target == 'fuzz'
         run: apt-get install -y --no-install-recommends clang libclang-rt-dev
-      - if: matrix.target == 'docs'
-        run: apt-get install -y --no-install-recommends python3-venv
       - if: matrix.target == 'test-postgresql' || matrix.target == 'test-hosts'
         run: echo CONDA_EXE=/usr/share/miniconda/bin/conda >>"$GITHUB_ENV"
+      - if: matrix.target == 'test-arm64'
+        run: |
+          /usr/share/miniconda/bin/conda create --quiet --yes --prefix /opt/micromamba --override-channels --channel conda-forge micromamba
+          ln -s /opt/micromamba/bin/micromamba /usr/local/bin/
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
@@ -46,11 +48,11 @@ jobs:
   arm64: # qemu cannot show its order of memory accesses
     runs-on: ubuntu-24.04-arm
     container:
-      image: debian:13
+      image: python:3.15-slim-trixie
       options: --privileged
     timeout-minutes: 350
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make python3
+      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false

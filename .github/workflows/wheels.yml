@@ -16,11 +16,11 @@ jobs:
           - { machine: ubuntu-24.04-arm, files: "dist/*.whl" } # the source distribution is the same
     runs-on: ${{ matrix.machine }}
     container:
-      image: python:3.12-slim-bookworm # Debian 12 with both Pythons: a newer system needs a newer glibc
+      image: python:3.15-slim-bookworm # Debian 12: a newer system needs a newer glibc
       options: --privileged # debootstrap and chroot make the machines that use the wheels
     timeout-minutes: 180
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make python3-dev python3-venv
+      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
@@ -37,7 +37,6 @@ jobs:
     strategy:
       matrix:
         machine: [ubuntu-24.04, ubuntu-24.04-arm]
-        python: ["3.11", "3.12"]
     runs-on: ${{ matrix.machine }}
     timeout-minutes: 120
     steps:
@@ -45,9 +44,9 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      - run: scripts/test_alpine ${{ matrix.python }}
+      - run: scripts/test_alpine
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
-          name: dist-musl-${{ matrix.machine }}-${{ matrix.python }}
+          name: dist-musl-${{ matrix.machine }}
           path: dist/*.whl
           if-no-files-found: error

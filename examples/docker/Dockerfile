@@ -1,5 +1,5 @@
 # Build it from the root of the repository, after `make wheel`. compose.yaml does that.
-FROM python:3.13-slim
+FROM python:3.15-slim
 # psycopg brings PostgreSQL's client library.
 RUN --mount=source=dist,target=/dist pip install --no-cache-dir /dist/*-abi3-*.whl "psycopg[binary]"
 RUN useradd --uid 10001 leveret

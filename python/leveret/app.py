@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from leveret._tasks.current_job import CurrentJob
     from leveret._tasks.declare import NativeDecorator, NativeSettings, TaskDecorator, TaskSettings
     from leveret._tasks.middleware import Middleware
-    from leveret._tasks.sender import Args, C, P, R, Sender
+    from leveret._tasks.sender import Args, Sender
     from leveret.schedules.control import Schedules
     from leveret.worker import Worker
 
@@ -185,7 +185,7 @@ class App:
         return self.tasks
 
     @overload
-    def task(self, function: Callable[P, C], /) -> Task[P, C]: ...
+    def task[**P, C](self, function: Callable[P, C], /) -> Task[P, C]: ...
     @overload
     def task(self, /, *, name: str | None = None, **settings: Unpack[TaskSettings]) -> TaskDecorator: ...
     def task(self, function: Any = None, /, *, name: str | None = None, **settings: Unpack[TaskSettings]) -> Any:
@@ -208,7 +208,7 @@ class App:
     batch_task = batch_task_of_app
 
     @overload
-    def native(self, function: Callable[P, C], /) -> NativeTask[P, C]: ...
+    def native[**P, C](self, function: Callable[P, C], /) -> NativeTask[P, C]: ...
     @overload
     def native(self, /, *, name: str | None = None, **settings: Unpack[NativeSettings]) -> NativeDecorator: ...
     def native(self, function: Any = None, /, *, name: str | None = None, **settings: Unpack[NativeSettings]) -> Any:
@@ -371,9 +371,9 @@ class App:
     # Jobs
 
     @overload
-    def job(self, id: str | UUID, task: Sender[..., Coroutine[Any, Any, R]], /) -> Job[R]: ...
+    def job[R](self, id: str | UUID, task: Sender[..., Coroutine[Any, Any, R]], /) -> Job[R]: ...
     @overload
-    def job(self, id: str | UUID, task: Sender[..., R], /) -> Job[R]: ...
+    def job[R](self, id: str | UUID, task: Sender[..., R], /) -> Job[R]: ...
     @overload
     def job(self, id: str | UUID, /) -> Job[Any]: ...
     def job(self, id: str | UUID, task: Any = None, /) -> Job[Any]:  # noqa: A002 - the word for it everywhere else
@@ -510,7 +510,7 @@ class App:
         finally:
             self._connection.looked_up.clear()
 
-    def results(self, jobs: Iterable[Job[R]], timeout: float | timedelta | None = None) -> Iterator[Ended[R]]:
+    def results[R](self, jobs: Iterable[Job[R]], timeout: float | timedelta | None = None) -> Iterator[Ended[R]]:
         """Wait for many jobs and yield them in the given order. The broker is asked for all of them together.
 
         A job's failure is not raised. It is in `Ended.failure`.
@@ -529,14 +529,14 @@ class App:
         refuse_in_loop("async for ended in app.results_async(jobs)")
         return in_order(jobs, self._patience(timeout))
 
-    def as_completed(self, jobs: Iterable[Job[R]], timeout: float | timedelta | None = None) -> Iterator[Ended[R]]:
+    def as_completed[R](self, jobs: Iterable[Job[R]], timeout: float | timedelta | None = None) -> Iterator[Ended[R]]:
         """Do what `results` does, but yield each job as soon as it has finished. `jobs` is read completely first."""
         from leveret._jobs.collect import as_completed
 
         refuse_in_loop("async for ended in app.as_completed_async(jobs)")
         return as_completed(jobs, self._patience(timeout))
 
-    def results_async(
+    def results_async[R](
         self, jobs: Iterable[Job[R]], timeout: float | timedelta | None = None
     ) -> AsyncIterator[Ended[R]]:
         """Do what `results` does, without blocking the event loop."""
@@ -544,7 +544,7 @@ class App:
 
         return in_order_async(jobs, self._patience(timeout))
 
-    def as_completed_async(
+    def as_completed_async[R](
         self, jobs: Iterable[Job[R]], timeout: float | timedelta | None = None
     ) -> AsyncIterator[Ended[R]]:
         """Do what `as_completed` does, without blocking the event loop."""

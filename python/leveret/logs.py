@@ -135,7 +135,7 @@ def _as_json(value: object) -> object:
 
     try:
         return json.loads(json.dumps(value, default=str, allow_nan=False))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return str(value)
 
 

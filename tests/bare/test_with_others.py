@@ -84,7 +84,7 @@ def test_a_django_site_runs_its_job(install, run_site):
 
 def test_a_django_site_runs_djangos_own_task(install, run_site):
     settings = 'TASKS = {"default": {"BACKEND": "leveret.django.backend.LeveretBackend"}}'
-    assert "succeeded 1," in run_site(install("django", "django-tasks"), settings, "django_tasks", "enqueue")
+    assert "succeeded 1," in run_site(install("django"), settings, "django.tasks", "enqueue")
 
 
 def test_a_django_site_may_turn_on_traces_in_its_settings(install, run_site):

@@ -22,13 +22,8 @@ import django
 django.setup()
 from django.utils import timezone
 from shop import tasks
-try:
-    from django.tasks import default_task_backend
-    from django.tasks.exceptions import TaskResultDoesNotExist, TaskResultMismatch
-except ImportError:
-    from django_tasks import default_task_backend
-    from django_tasks.exceptions import TaskResultMismatch
-    from django_tasks.exceptions import TaskResultDoesNotExist
+from django.tasks import default_task_backend
+from django.tasks.exceptions import TaskResultDoesNotExist, TaskResultMismatch
 
 def ended(result):
     deadline = time.monotonic() + 60

@@ -63,7 +63,7 @@ class Action(NamedTuple):
     do: Callable[[RealDay, Random], object]
 
 
-def _some(chance: Random, among: Sequence[T]) -> list[T]:
+def _some[T](chance: Random, among: Sequence[T]) -> list[T]:
     return chance.sample(among, min(len(among), chance.choice((1, 3, 100))))
 
 

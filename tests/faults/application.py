@@ -222,7 +222,7 @@ class Site:
         )
         django.setup()
         import leveret.django  # noqa: PLC0415
-        from django_tasks import task  # noqa: PLC0415
+        from django.tasks import task  # noqa: PLC0415
 
         _sites.append(self)
         self.django_task = task(queue_name=QUEUES[0])(django_work)
@@ -245,7 +245,7 @@ class Site:
         except leveret.Waiting:
             how = "waits"
             raise
-        except (leveret.JobCancelled, leveret.JobExpired):
+        except leveret.JobCancelled, leveret.JobExpired:
             how = "undone"
             raise
         finally:
@@ -347,7 +347,7 @@ class Site:
                 job.step("reserve", effect, "reserve")
                 self.ledger.note("kept", name, run=run, step="reserve", value=None)
             yield
-        except (leveret.JobCancelled, leveret.JobExpired):
+        except leveret.JobCancelled, leveret.JobExpired:
             job.sleep("before the release", 0.1)
             job.undo("release", effect, "release")
             raise

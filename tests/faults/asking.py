@@ -77,7 +77,7 @@ def _celery(day: Day, job: Sent) -> str | None:
 def _django(day: Day, job: Sent) -> str | None:
     if "django" not in job.features:
         return None
-    from django_tasks.exceptions import TaskResultDoesNotExist  # noqa: PLC0415 - only days that use it take the time
+    from django.tasks.exceptions import TaskResultDoesNotExist  # noqa: PLC0415 - only days that use it take the time
 
     try:
         return day.site.django_task.get_result(job.result_id).status.name

@@ -267,7 +267,7 @@ class RealDay(Day):
             while not self._over.is_set():
                 try:
                     result.get()
-                except (leveret.Closed, leveret.BrokerUnavailable):
+                except leveret.Closed, leveret.BrokerUnavailable:
                     time.sleep(0.2)
                     continue
                 except Exception as error:  # noqa: BLE001 - a task's own, or the reason why it has not run

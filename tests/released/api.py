@@ -28,7 +28,7 @@ def parameters(thing: object) -> list[list[object]] | None:
         return None
     try:
         signature = inspect.signature(thing)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return [[p.name, int(p.kind), p.default is not p.empty] for p in signature.parameters.values()]
 

@@ -14,7 +14,6 @@ import leveret
 import leveret.celery
 import leveret.celery.result
 import leveret.testing
-from leveret._base.syntax import syntax_tree
 from leveret.cli import root
 
 from support.paths import ROOT
@@ -55,7 +54,7 @@ CPP_TOKENS = re.compile(r"""//.*|'(?:\\.|[^'\\])'|"((?:\\.|[^"\\\n])*)\"""")
 
 def python_texts(source):
     """Yield the line and the text of each string but docstrings."""
-    nodes = [syntax_tree(source)]
+    nodes = [ast.parse(source)]
     while nodes:
         match node := nodes.pop():
             case ast.Expr(ast.Constant()):
@@ -121,7 +120,7 @@ def calls_in(text, owners=OWNERS):
     """Yield each call of Leveret in a text, and what is wrong with it or None."""
     for code in CALLS.findall(text.replace("…", "...").partition("SELECT ")[0]):
         try:
-            tree = syntax_tree(code)
+            tree = ast.parse(code)
         except SyntaxError:
             continue  # SQL, C++ or a signature
         for call in ast.walk(tree):

@@ -140,13 +140,13 @@ def compare(engine, number, value):
         own.send(value)
         engine.run_until_idle()
         whose, expected = "leveret", seen.pop()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         try:
             whose, expected = "celery", by_celery([value], {})[0][0]
         except EncodeError:
             try:
                 note.delay(value)
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 return "refused"
             raise
     sent = note.delay(value)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-import sys
 from contextlib import asynccontextmanager
 
 import leveret
@@ -23,9 +22,8 @@ def own_factory(loop, coroutine, **options):
 
 
 LOOPS = {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
-FACTORIES = {"none": None, "own": own_factory}
-if hasattr(asyncio, "eager_task_factory"):  # from Python 3.12 on
-    FACTORIES["eager"] = asyncio.eager_task_factory  # anyio works with no other eager factory, not even a wrapper
+# anyio works with no other eager factory, not even a wrapper.
+FACTORIES = {"none": None, "own": own_factory, "eager": asyncio.eager_task_factory}
 MAKERS = {
     "plain": asyncio.ensure_future,
     "context": lambda coroutine: asyncio.create_task(coroutine, context=contextvars.copy_context()),
@@ -35,8 +33,6 @@ MAKERS = {
 
 def app_with(loop, factory, monkeypatch):
     """Return an app whose workers have one of `LOOPS` and one of `FACTORIES`."""
-    if (loop, factory, sys.version_info[:2]) == ("uvloop", "eager", (3, 13)):
-        factory = "none"  # that factory refuses an option which uvloop 0.24 passes, so no task could be made
 
     @asynccontextmanager
     async def lifespan(_app):

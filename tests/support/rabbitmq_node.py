@@ -96,7 +96,7 @@ def can_log_in(port: int, user: str = "guest", password: str = "guest", timeout:
             )
             stream.sendall(b"\x01\x00\x00" + struct.pack(">I", len(payload)) + payload + b"\xce")
             return read_method(stream) == (10, 30)
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return False
 
 

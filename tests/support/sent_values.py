@@ -6,7 +6,7 @@ import dataclasses
 import datetime as dt
 import enum
 from decimal import Decimal
-from typing import Annotated, Any, Generic, NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple
 
 import leveret
 import msgspec
@@ -14,8 +14,6 @@ import numpy as np
 import numpy.typing as npt
 import pydantic
 from leveret.testing import Engine
-
-T = TypeVar("T")
 
 
 class Price(pydantic.BaseModel):
@@ -46,7 +44,7 @@ class Event(pydantic.BaseModel):
     rounded: Annotated[float, pydantic.PlainSerializer(round)] = 0.0
 
 
-class Page(pydantic.BaseModel, Generic[T]):
+class Page[T](pydantic.BaseModel):
     items: list[T]
 
 
@@ -96,7 +94,7 @@ class Scaled:
 
 
 @dataclasses.dataclass
-class Holder(Generic[T]):
+class Holder[T]:
     held: T
 
 

@@ -4,8 +4,8 @@ import json
 import os
 import sys
 import time
-from collections.abc import Callable
 from pathlib import Path
+lazy from collections.abc import Callable
 
 URL = os.environ["BENCH_URL"]
 THREADS = int(os.environ["BENCH_THREADS"])

@@ -1,6 +1,6 @@
 """Dramatiq: Redis, or a durable queue with publisher confirms; its processes and threads."""
 
-from collections.abc import Iterator
+lazy from collections.abc import Iterator
 
 import dramatiq
 from effects import QUEUE, RESULTS, URL, ran

@@ -2,7 +2,7 @@
 
 from effects import RESULTS, SENDERS, URL, ran
 from huey import SqliteHuey
-from huey.api import Result
+lazy from huey.api import Result
 
 # SQLite does not serve waiting writers in order, so some of them wait a long time.
 huey = SqliteHuey(filename=URL, fsync=True, results=bool(RESULTS), timeout=5 if SENDERS == 1 else 60)

@@ -1,6 +1,6 @@
 """Leveret with worker processes, on any broker. The URL sets where results are stored."""
 
-from collections.abc import Iterable
+lazy from collections.abc import Iterable
 
 import leveret
 from effects import QUEUE, RESULTS, URL, ran

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import json
 import time
-from collections.abc import AsyncIterator
+lazy from collections.abc import AsyncIterator
 
 import asyncpg
 import pgqueuer

@@ -3,10 +3,10 @@
 import asyncio
 
 from effects import QUEUE, RESULTS, URL, ran
-from taskiq import AsyncTaskiqTask
 from taskiq_aio_pika import AioPikaBroker
 from taskiq_aio_pika.queue import Queue, QueueType
 from taskiq_redis import RedisAsyncResultBackend
+lazy from taskiq import AsyncTaskiqTask
 
 broker = AioPikaBroker(URL, qos=256).with_queue(Queue(name=QUEUE, type=QueueType.QUORUM))
 if RESULTS:

@@ -3,7 +3,7 @@
 import functools
 import threading
 import time
-from collections.abc import Callable
+lazy from collections.abc import Callable
 
 import psycopg
 from effects import POOLED, URL

@@ -5,16 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-try:
-    from django.tasks import task
-except ImportError:
-    from django_tasks import task
+from django.tasks import task
 
 if TYPE_CHECKING:
-    try:
-        from django.tasks import TaskContext
-    except ImportError:
-        from django_tasks import TaskContext
+    from django.tasks import TaskContext
 
 
 @task

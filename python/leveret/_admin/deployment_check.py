@@ -185,7 +185,7 @@ class DeploymentCheck:
                         continue
                     try:
                         line = _read_line(text)
-                    except (msgspec.DecodeError, RecursionError, UnicodeError):
+                    except msgspec.DecodeError, RecursionError, UnicodeError:
                         line = _Line()  # `_fault` asks the core what it is
                     id_ = (line.task and line.id) or f"{message.id}/{number}"
                     if id_ not in self._seen:

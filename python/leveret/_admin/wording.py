@@ -1,6 +1,6 @@
 """Counts and lists in sentences for people."""
 
-from collections.abc import Sequence
+lazy from collections.abc import Sequence
 
 
 def counted(number: int, noun: str) -> str:

@@ -9,7 +9,7 @@ import asyncio
 import os
 from contextlib import AbstractAsyncContextManager, suppress
 from contextvars import Context, ContextVar, Token, copy_context
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from leveret._base.blocking import new_lock, start_thread
 from leveret._base.worker_loops import worker_loops
@@ -17,7 +17,7 @@ from leveret._base.worker_loops import worker_loops
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-GetLoop: TypeAlias = "Callable[[], asyncio.AbstractEventLoop]"
+type GetLoop = Callable[[], asyncio.AbstractEventLoop]
 """Returns an event loop, and starts it first if necessary."""
 
 _LOOK_AGAIN = 0.5

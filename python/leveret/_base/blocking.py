@@ -6,7 +6,7 @@ import sys
 import threading
 import time
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from leveret._base.clock import monotonic
 
@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
     from types import FrameType
 
-T = TypeVar("T")
 
 CALL_INSTEAD = 'write job.call("name", task.args(...)) with job = leveret.current_job(), which waits without a thread'
 """The remedy for a handler that waits for another job."""
@@ -38,7 +37,7 @@ def is_green() -> bool:
     )
 
 
-def wait(look: Callable[[float], T], seconds: float) -> T:
+def wait[T](look: Callable[[float], T], seconds: float) -> T:
     """Return the result of `look`, which waits in C for at most the seconds that it is given.
 
     A wait in C would block all green threads. With these, `look` is called repeatedly without a wait instead.

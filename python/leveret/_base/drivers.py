@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 import sys
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-State: TypeAlias = Literal["open", "idle", "autocommit", "failed", "closed", "foreign"]
+type State = Literal["open", "idle", "autocommit", "failed", "closed", "foreign"]
 """Of a connection's transaction. `idle`: the next statement begins one. `foreign`: the database is not PostgreSQL."""
 
 
@@ -270,7 +270,8 @@ _DRIVERS: dict[tuple[str, str], type[Driver]] = {
 
 def driver_class(given: object) -> type[Driver]:
     """Return the driver for a connection or session. Raises TypeError for other objects."""
-    return _driver_of((type(given), given.__class__))  # a proxy gives the class of its object as __class__
+    kinds: tuple[type, ...] = (type(given), given.__class__)  # a proxy gives the class of its object as __class__
+    return _driver_of(kinds)
 
 
 @lru_cache

@@ -9,9 +9,7 @@ import sys
 from functools import partial
 from importlib import import_module
 from operator import attrgetter
-from typing import Any, TypeVar
-
-_Class = TypeVar("_Class", bound=type)
+from typing import Any
 
 
 def _of(part: str, names: str) -> dict[str, str]:
@@ -81,7 +79,7 @@ def _dir(instance: object) -> list[str]:
     return [name for name in object.__dir__(instance) if name not in former]
 
 
-def with_former_names(kind: _Class) -> _Class:
+def with_former_names[Class: type](kind: Class) -> Class:
     """Give a class its former names."""
     names = FORMER[kind.__name__]
     # A slot or a method of the class itself needs only a second name, which costs no time.

@@ -12,15 +12,13 @@ import threading
 import time
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from leveret._base.blocking import original
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _TRY_AGAIN = 0.02
 """Seconds between two attempts to get a thread."""
@@ -28,7 +26,7 @@ _calls: dict[object, int] = {}
 """The calls that have a thread, each with the id of its process."""
 
 
-def yielding(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+def yielding[**P, T](function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
     """Call a function of the core that waits and calls no Python code. If its greenlet is killed, it still finishes.
 
     It does not yield in a worker's jobs, because workflows call the core while they hold locks of the operating system.
@@ -58,7 +56,7 @@ def _is_program() -> bool:
     return threading.get_native_id() == os.getpid() and sys.modules["leveret._core"].running_job() is None
 
 
-def _on_thread(call: Callable[[], T]) -> T:
+def _on_thread[T](call: Callable[[], T]) -> T:
     finished = import_module("gevent.event").Event()
     watcher = sys.modules["gevent"].get_hub().loop.async_()
     returned: list[T] = []

@@ -1,4 +1,4 @@
-"""`lazy import` of Python 3.15."""
+"""Python's `lazy import`."""
 
 from __future__ import annotations
 
@@ -6,19 +6,18 @@ import sys
 import types
 from contextlib import suppress
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 __all__ = ["find_through_callers", "instances_in", "resolve_in_module", "resolve_lazy_imports"]
 
-T = TypeVar("T")
 
 _HAS_LAZY_IMPORTS = hasattr(types, "LazyImportType")
 
 
-def find_through_callers(find: Callable[[], T | None], first: str = "") -> T | None:
+def find_through_callers[T](find: Callable[[], T | None], first: str = "") -> T | None:
     """Return what `find` returns. While that is None, resolve the lazy imports of one more module.
 
     These are `first`, the modules of the calling functions, and the main module, each followed by its packages.

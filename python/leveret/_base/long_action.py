@@ -7,14 +7,13 @@ import signal
 import threading
 import time
 from concurrent.futures import Future, wait
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from leveret import _core
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-T = TypeVar("T")
 
 _FIRST_PAGE, _LARGEST_PAGE = 16, 5000
 _STEP = 0.2
@@ -45,11 +44,11 @@ class LongAction:
         of = "" if self._total is None or self._total < self.progress.jobs else f" of {self._total:,}"
         return f"{'stopping' if self.stopped else self._doing} jobs: {self.progress.jobs:,}{of}"
 
-    def find(self, search: Callable[[], T]) -> T:
+    def find[T](self, search: Callable[[], T]) -> T:
         """Return what a function finds that changes nothing. Ctrl-C raises KeyboardInterrupt immediately."""
         return self._run("finding", None, search)
 
-    def change(self, doing: str, total: int | None, work: Callable[[], T]) -> T:
+    def change[T](self, doing: str, total: int | None, work: Callable[[], T]) -> T:
         """Return what a function has done. Ctrl-C stops it after its step; a second one raises KeyboardInterrupt."""
         is_main = threading.current_thread() is threading.main_thread()
         takes_ctrl_c = self._show and is_main and signal.getsignal(signal.SIGINT) is signal.default_int_handler
@@ -65,7 +64,7 @@ class LongAction:
             if takes_ctrl_c:
                 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-    def pages(self, items: Sequence[T], first: int = _FIRST_PAGE) -> Iterator[Sequence[T]]:
+    def pages[T](self, items: Sequence[T], first: int = _FIRST_PAGE) -> Iterator[Sequence[T]]:
         """Yield parts of a list until it is stopped. Their size follows the time that the caller needs for them."""
         start, size, quickest = 0, min(first, _LARGEST_PAGE), float("inf")
         while start < len(items) and not self.stopped:
@@ -88,7 +87,7 @@ class LongAction:
             raise KeyboardInterrupt
         self.progress.stop()
 
-    def _run(self, doing: str, total: int | None, work: Callable[[], T]) -> T:
+    def _run[T](self, doing: str, total: int | None, work: Callable[[], T]) -> T:
         """Run a function on a thread, because Python handles no signal while the core blocks."""
         self._doing, self._total, self.progress.jobs = doing, total, 0
         if self._show is None or not threading.main_thread().is_alive():  # no thread can start while Python exits

@@ -295,18 +295,6 @@ def cut_off() -> None:
                 start_thread(partial(_raise_in_job, job, SystemExit), "leveret-cut-off")
 
 
-def clear_pending() -> None:
-    """Raise an exception in this thread, and catch it.
-
-    After a withdrawal, Python 3.11 takes an exception for pending until some thread raises one. Until then a thread
-    that a debugger, a profiler or coverage traces never gets past the entry of a function.
-    """
-    with contextlib.suppress(InterruptedError):
-        _core.raise_in_thread(_get_ident(), InterruptedError)
-        while True:
-            pass
-
-
 def _raise_in_job(job: str, error: type[BaseException]) -> None:
     """Interrupt a job's handler as soon as that is safe, unless it ends first."""
     while (thread := _core.thread_of_job(job)) is not None and not interrupt(thread, error, job):

@@ -6,7 +6,6 @@ import ast
 import inspect
 from typing import TYPE_CHECKING, Any
 
-from leveret._base.syntax import syntax_tree
 from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Task
 
@@ -32,11 +31,11 @@ def unfit_children(function: Any, methods: Collection[str]) -> dict[str, str]:
     """Return the tasks that cannot be children, and why, of those whose `args(…)` stand in calls of these methods."""
     try:
         source = inspect.getsource(function)
-        tree = syntax_tree(f"if True:\n{source}" if source[0].isspace() else source)
+        tree = ast.parse(f"if True:\n{source}" if source[0].isspace() else source)
         code = function.__code__
         names = function.__globals__ | dict.fromkeys(code.co_varnames + code.co_cellvars)
         names |= inspect.getclosurevars(function).nonlocals
-    except (OSError, SyntaxError, TypeError, ValueError):  # it has no source, or an unset variable
+    except OSError, SyntaxError, TypeError, ValueError:  # it has no source, or an unset variable
         return {}
     found: dict[str, str] = {}
     for call, _ in _calls(tree, methods):

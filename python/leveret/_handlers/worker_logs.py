@@ -56,7 +56,7 @@ def _is_on_terminal(handler: logging.Handler, record: logging.LogRecord, standar
         return False
     try:
         return any(stream is each for each in standard) or stream.fileno() in {1, 2}
-    except (AttributeError, OSError, ValueError):  # it is no file, or closed
+    except AttributeError, OSError, ValueError:  # it is no file, or closed
         return False
 
 

@@ -9,7 +9,7 @@ import threading
 import weakref
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, cast
 
 from leveret._base import config
 from leveret._base.blocking import holding
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._jobs.receiver import Kept, Pump
 
-T = TypeVar("T")
 
 _LARGEST_MESSAGE = 1 << 20
 _LONGEST_LINGER = 1.0
@@ -40,11 +39,11 @@ class EagerSends(Protocol):
         """Return a connection whose sends run their jobs."""
         ...
 
-    def send(self, publish: Callable[[], T]) -> T:
+    def send[T](self, publish: Callable[[], T]) -> T:
         """Call a function that returns what `Client.send_many` does, and run its jobs."""
         ...
 
-    async def send_async(self, send: Callable[[], T]) -> T:
+    async def send_async[T](self, send: Callable[[], T]) -> T:
         """Call a function that sends eagerly, for a coroutine."""
         ...
 
@@ -225,7 +224,7 @@ class Connection:
     def _surroundings(self) -> Surroundings:
         return self._kept() or present()
 
-    def open_as_kept(self, connect: Callable[[], T]) -> T:
+    def open_as_kept[T](self, connect: Callable[[], T]) -> T:
         """Call a function that connects, with the signing keys and the variables of logins that a worker has kept."""
         kept = self._kept()
         if kept is None or kept is WorkerProcess.kept:  # the core has those

@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, 
 from contextlib import aclosing
 from itertools import accumulate
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, cast, overload
 
 from leveret._base.blocking import refuse_in_loop
 from leveret._base.durations import seconds
@@ -31,8 +31,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Ended", "Job", "JobState", "JobUpdate", "Jobs", "Progress", "outcomes_of", "place_of"]
 
-R = TypeVar("R")
-C = TypeVar("C", covariant=True)  # noqa: PLC0105 - the name says what it is elsewhere
 
 _CANCELLED_AT_ONCE = 1000
 
@@ -103,7 +101,7 @@ def _repeat(given: float | timedelta | None) -> float | None:
 
 
 @with_former_names
-class Job(Generic[C]):
+class Job[C]:
     """A job that was sent. Any thread may use it.
 
     `job.result()` waits for its result. In a coroutine write `await job`.
@@ -347,7 +345,7 @@ place_of: Callable[[Job[Any]], tuple[Outcomes, int, int]] = attrgetter("_place")
 """Returns a job's `Outcomes`, its message there, and its line in the message."""
 
 
-class Ended(NamedTuple, Generic[R]):
+class Ended[R](NamedTuple):
     """A job that has finished. If it failed, `failure` has the error that `job.result()` would raise."""
 
     job: Job[R]
@@ -360,7 +358,7 @@ class Ended(NamedTuple, Generic[R]):
     """None if the job succeeded and its result has the return type of the task's signature."""
 
 
-class Jobs(Sequence[Job[C]]):
+class Jobs[C](Sequence[Job[C]]):
     """The jobs of one `send_many`, in the order sent.
 
     It stores an id and a count for each message, not for each job. Jobs with ordering keys take eight bytes each.

@@ -1,7 +1,7 @@
 """When a job last ran that was cancelled or has expired between two runs. Only its line says that."""
 
 from contextlib import suppress
-from datetime import datetime
+lazy from datetime import datetime
 
 import msgspec
 

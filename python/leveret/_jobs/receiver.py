@@ -7,7 +7,7 @@ import os
 import threading
 from collections import deque
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from leveret._base.blocking import wait
 from leveret._base.clock import monotonic
@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
-    Waiter: TypeAlias = "asyncio.Future[Row[Any]] | Arrivals"
-    _Awaited: TypeAlias = "dict[tuple[Kept, int], tuple[Client | None, _Outcomes]]"
+    type Waiter = asyncio.Future[Row[Any]] | Arrivals
+    type _Awaited = dict[tuple[Kept, int], tuple[Client | None, _Outcomes]]
 
 LOOK_AGAIN = 0.05
 """Seconds between two requests to a store, which does not push results."""
@@ -37,9 +37,6 @@ class _Outcomes(Protocol):
     @property
     def kept(self) -> Kept: ...
     def source(self, message: int) -> tuple[Client, bool]: ...
-
-
-R = TypeVar("R", bound=_Outcomes)
 
 
 class _Part:
@@ -197,7 +194,7 @@ class Kept:
             return bool(part.waiters)
 
 
-def fetch(client: Client, places: Iterable[tuple[R, int]], seconds: float | None) -> list[tuple[R, int]]:
+def fetch[R: _Outcomes](client: Client, places: Iterable[tuple[R, int]], seconds: float | None) -> list[tuple[R, int]]:
     """Request the outcomes of many messages together, and keep them.
 
     Args:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
     from leveret._types.shapes import Shape
 
-T = TypeVar("T")
 
 REPLAYED = "replayed"
 """The word in a line that cancels a job's earlier outcome. It is not a state of jobs."""
@@ -32,7 +31,7 @@ _MOST_LINES = 1_048_576
 """The most jobs of a message. Outcomes of later lines are ignored."""
 
 
-class Row(msgspec.Struct, Generic[T], gc=False):
+class Row[T](msgspec.Struct, gc=False):
     """One line of a chunk."""
 
     line: int

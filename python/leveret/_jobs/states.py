@@ -2,7 +2,7 @@
 
 from typing import Final, Literal, TypeAlias
 
-JobState: TypeAlias = Literal[
+JobState: TypeAlias = Literal[  # noqa: UP040 - programs call `get_args` on it
     "scheduled", "queued", "running", "parked", "succeeded", "dead", "expired", "cancelled", "pending", "unknown"
 ]
 """The state of a job. `Job.state` explains each."""

@@ -35,7 +35,7 @@ A job that times out puts `timed_out` under the key of the first value, see leve
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import msgspec
 
@@ -86,7 +86,7 @@ OF_A_NAME = (STEP, *(f"{prefix}1 " for prefix in _NUMBERED))
 _LONGEST_NAME = 255
 """In bytes."""
 
-Kind: TypeAlias = Literal["step", "sleep", "receive", "start", "timeout"]
+type Kind = Literal["step", "sleep", "receive", "start", "timeout"]
 """The method that has kept a step. `call` keeps a `start`."""
 
 

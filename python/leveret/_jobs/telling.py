@@ -146,7 +146,7 @@ def _first_since(client: Client, job: str) -> int | None:
         if view.state == "dead":
             text = msgspec.json.decode(client.look_up(job, lines=True, starts=False).dead_record)["body"]
         line = msgspec.json.decode(text, type=_Since)
-    except (KeyError, msgspec.DecodeError):  # also without a line
+    except KeyError, msgspec.DecodeError:  # also without a line
         return None
     # The line may be that of a cancelled job with this id that still runs, or be shortened for a record.
     if line.id_since < made_at(view.sent_in) or (line.id_since == 0 and view.message is None):

@@ -130,7 +130,7 @@ def _fits(value: Any, schema: Any, parts: Any, value_type: Any = None) -> bool:
         kind = _FORMATS.get(schema.get("format")) or _TYPES.get(schema.get("type"), Any)
         bounds = {ours: schema[theirs] for theirs, ours in _BOUNDS.items() if theirs in schema}
         msgspec.convert(value, Annotated[kind, msgspec.Meta(**bounds)])
-    except (TypeError, msgspec.ValidationError):
+    except TypeError, msgspec.ValidationError:
         return False
     inner: list[tuple[Any, Any]] = [(value, parts[schema["$ref"]])] if "$ref" in schema else []
     if kind is dict:

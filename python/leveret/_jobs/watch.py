@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from leveret import _core
 from leveret._base.clock import monotonic
@@ -24,10 +24,7 @@ class _Outcomes(Protocol):
     def end_in(self, message: int, line: int, view: _core.JobView) -> Row[Any] | None: ...
 
 
-R = TypeVar("R", bound=_Outcomes)
-
-
-class Watch(Generic[R]):
+class Watch[R: _Outcomes]:
     """Looks up a job now and then during one wait. A short wait asks nothing."""
 
     __slots__ = ("_first", "_watch", "place")

@@ -10,7 +10,7 @@ import threading
 import time
 from contextlib import suppress
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from leveret._admin.queues.workers import workers
 from leveret._base.errors import Closed, Error, Unsupported
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from leveret._admin.queues.totals import QueueTotal
     from leveret._core import Client
 
-    Rows: TypeAlias = list[tuple[Any, ...]]
+    type Rows = list[tuple[Any, ...]]
     """The arguments of `leveret._monitoring.metrics.Family`."""
 
 _ROLE = "metrics"

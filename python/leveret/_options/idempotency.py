@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from leveret._options.options import checked
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Claim", "Once"]
 
-Claim: TypeAlias = tuple[str, int, int]
+type Claim = tuple[str, int, int]
 """The key as the broker stores it, what releases it, and the window in ms.
 
 0 is the window, 1 the start, and 2 the end. 3 is the start, for a job that replaces the one that has the key.

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from leveret._base.job_ids import uuid_as_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    KeyOf: TypeAlias = Callable[[tuple[Any, ...], Mapping[str, Any]], str]
+    type KeyOf = Callable[[tuple[Any, ...], Mapping[str, Any]], str]
     """Returns the key of a job as text, given its arguments. May raise what `send` raises."""
 
 __all__ = ["constant_key", "declared_key"]

@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from datetime import datetime, timedelta
     from uuid import UUID
 
-Priority: TypeAlias = Literal["high", "normal", "low"]
+Priority: TypeAlias = Literal["high", "normal", "low"]  # noqa: UP040 - programs call `get_args` on it
 """Which of the waiting jobs workers take first."""
-UniqueUntil: TypeAlias = Literal["start", "end"]
+UniqueUntil: TypeAlias = Literal["start", "end"]  # noqa: UP040 - programs call `get_args` on it
 """When a job releases its idempotency key: when a worker starts it, or when it has finished."""
 
 _MOST_RETRIES = 1_000_000

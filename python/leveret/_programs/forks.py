@@ -107,8 +107,8 @@ class Forks:
         """In a fork, take the descriptors and the environment from `hand_over`, and return its words."""
         with channel:
             files = socket.recv_fds(channel, 1, _RESERVED + 1)[1]
-            words: list[str]
-            words, numbers, environment = receive(channel) or sys.exit(0)
+            handed: tuple[list[str], list[int], dict[str, str]] = receive(channel) or sys.exit(0)
+        words, numbers, environment = handed
         for file, number in zip(files, numbers, strict=True):
             os.dup2(file, number)
         for number in {*files, *self._reserved} - set(numbers):

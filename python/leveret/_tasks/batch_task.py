@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from itertools import pairwise
 from types import CodeType, FunctionType
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Protocol, Unpack, overload
 
 from leveret._base.durations import milliseconds
 from leveret._tasks.declare import TaskSettings, share
@@ -18,9 +18,6 @@ if TYPE_CHECKING:
     from datetime import timedelta
 
 
-T = TypeVar("T")
-R = TypeVar("R")
-
 # As in src/handlers/task_batch.hpp.
 _MOST_JOBS = 10_000
 _LONGEST_WAIT_MS = 600_000
@@ -29,7 +26,7 @@ _OF_STEPS = frozenset(
 )
 
 
-class BatchTask(Task[[T], R]):
+class BatchTask[T, R](Task[[T], R]):
     """A task whose function gets the arguments of many jobs as a list. Each job has one argument and one result.
 
     `App.batch_task` and `leveret.batch_task` make it. It sends jobs with the methods of `Sender`.
@@ -44,17 +41,17 @@ class BatchDecorator(Protocol):
     """What `app.batch_task(…)` returns: a decorator that makes a function a `BatchTask`."""
 
     @overload
-    def __call__(self, function: Callable[[list[T]], Coroutine[Any, Any, None]], /) -> BatchTask[T, None]: ...
+    def __call__[T](self, function: Callable[[list[T]], Coroutine[Any, Any, None]], /) -> BatchTask[T, None]: ...
     @overload
-    def __call__(
+    def __call__[T, R](
         self, function: Callable[[list[T]], Coroutine[Any, Any, Sequence[R | BaseException]]], /
     ) -> BatchTask[T, R]: ...
     @overload
-    def __call__(self, function: Callable[[list[T]], None], /) -> BatchTask[T, None]: ...
+    def __call__[T](self, function: Callable[[list[T]], None], /) -> BatchTask[T, None]: ...
     @overload
-    def __call__(self, function: Callable[[list[T]], Sequence[R | BaseException]], /) -> BatchTask[T, R]: ...
+    def __call__[T, R](self, function: Callable[[list[T]], Sequence[R | BaseException]], /) -> BatchTask[T, R]: ...
     @overload
-    def __call__(self, function: Callable[[list[T]], object], /) -> BatchTask[T, Any]: ...
+    def __call__[T](self, function: Callable[[list[T]], object], /) -> BatchTask[T, Any]: ...
 
 
 def batch_task_of_app(

@@ -1,14 +1,14 @@
 """Makes the `Job` for an id, which another program may have sent."""
 
 from typing import Any
-from uuid import UUID
+lazy from uuid import UUID
 
 from leveret._base.errors import Unsupported
 from leveret._base.job_ids import split_id
 from leveret._jobs.job import Job
 from leveret._jobs.outcomes import Outcomes
-from leveret._tasks.publishing import SendingConnection
 from leveret._tasks.spec import spec_of
+lazy from leveret._tasks.publishing import SendingConnection
 
 
 def job_by_id(connection: SendingConnection, id_: str | UUID, task: Any) -> Job[Any]:

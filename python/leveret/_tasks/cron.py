@@ -108,7 +108,7 @@ class Every(NamedTuple):
         return f"every {self.ms / 1000:g} s"
 
 
-When: TypeAlias = Cron | Every
+When: TypeAlias = Cron | Every  # noqa: UP040 - programs call `isinstance` with it
 """When a schedule is due: what `cron` or `every` returns."""
 
 
@@ -340,7 +340,7 @@ def _zone(name: str) -> tzinfo:
         raise ValueError('the time zone "localtime" differs between machines: write one such as Europe/Berlin')
     try:
         return ZoneInfo(name)
-    except (LookupError, ValueError, OSError):
+    except LookupError, ValueError, OSError:
         from leveret._tasks.cron_hints import zone_remedy
 
         instead = zone_remedy(name)

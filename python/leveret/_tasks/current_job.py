@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from leveret._base.job_ids import shown_id
 from leveret._types.batches import batching_of
@@ -15,8 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterable
     from contextlib import AbstractContextManager
     from datetime import datetime, timedelta
-
-    from typing_extensions import TypeForm
+    from typing import TypeForm
 
     from leveret._core import JobProbe, RunningBatch
     from leveret._workflows.steps import Steps
@@ -25,18 +24,14 @@ _LONGEST_TEXT = 1000
 _ZONE = "leveret-zone"
 """`ZONE` of leveret._base.tick_ids, which would slow down `import leveret`."""
 
-_D = TypeVar("_D")
-_P = ParamSpec("_P")
-_R = TypeVar("_R")
-_C_co = TypeVar("_C_co", covariant=True)
 _RAISE: Any = object()
 
 if TYPE_CHECKING:
 
-    class _Call(Protocol[_C_co]):
+    class _Call[C](Protocol):
         """What `task.args(…)` returns, with the type that the task's function returns."""
 
-        def _returned(self) -> _C_co: ...
+        def _returned(self) -> C: ...
 
     class _AnyCall(Protocol):
         """An `Args`, which does not have that type."""
@@ -230,7 +225,7 @@ class CurrentJob:
             return self._steps
         return steps
 
-    def step(self, name: str, function: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+    def step[**P, R](self, name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Call a function and keep its result. Later runs of the job get that result, and do not call the function.
 
         The result is stored as that of a job is, by the function's return annotation. The first run gets the stored
@@ -250,15 +245,17 @@ class CurrentJob:
         """
         from leveret._workflows.step_functions import step
 
-        result: _R = self._steps.blocking("step", step, name, function, args, kwargs)
+        result: R = self._steps.blocking("step", step, name, function, args, kwargs)
         return result
 
     @overload
-    async def step_async(
-        self, name: str, function: Callable[_P, Awaitable[_R]], /, *args: _P.args, **kwargs: _P.kwargs
-    ) -> _R: ...
+    async def step_async[**P, R](
+        self, name: str, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
     @overload
-    async def step_async(self, name: str, function: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R: ...
+    async def step_async[**P, R](
+        self, name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
     async def step_async(self, name: str, function: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Do what `step` does, without blocking the event loop. A function that is not async runs in a thread.
 
@@ -269,7 +266,7 @@ class CurrentJob:
 
         return await self._steps.awaiting("step", step_async, name, function, args, kwargs)
 
-    def undo(self, name: str, function: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+    def undo[**P, R](self, name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run a step that takes earlier work back. No failure before it is retried, even if the handler raises it.
 
         A run that ends with such a failure makes the job dead. If the function itself raises, a retry runs it again.
@@ -280,15 +277,17 @@ class CurrentJob:
         """
         from leveret._workflows.step_functions import step
 
-        result: _R = self._steps.blocking("undo", step, name, function, args, kwargs)
+        result: R = self._steps.blocking("undo", step, name, function, args, kwargs)
         return result
 
     @overload
-    async def undo_async(
-        self, name: str, function: Callable[_P, Awaitable[_R]], /, *args: _P.args, **kwargs: _P.kwargs
-    ) -> _R: ...
+    async def undo_async[**P, R](
+        self, name: str, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
     @overload
-    async def undo_async(self, name: str, function: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R: ...
+    async def undo_async[**P, R](
+        self, name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
     async def undo_async(self, name: str, function: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Do what `undo` does, in the way of `step_async`.
 
@@ -334,17 +333,17 @@ class CurrentJob:
         await self._steps.awaiting("sleep", sleep, name, time)
 
     @overload
-    def receive(self, name: str, /, *, type: type[_R], timeout: float | timedelta | None = ...) -> _R: ...
+    def receive[R](self, name: str, /, *, type: type[R], timeout: float | timedelta | None = ...) -> R: ...
     @overload
-    def receive(
-        self, name: str, /, *, type: type[_R], timeout: float | timedelta | None = ..., default: _D
-    ) -> _R | _D: ...
+    def receive[R, D](
+        self, name: str, /, *, type: type[R], timeout: float | timedelta | None = ..., default: D
+    ) -> R | D: ...
     @overload
-    def receive(self, name: str, /, *, type: TypeForm[_R], timeout: float | timedelta | None = ...) -> _R: ...
+    def receive[R](self, name: str, /, *, type: TypeForm[R], timeout: float | timedelta | None = ...) -> R: ...
     @overload
-    def receive(
-        self, name: str, /, *, type: TypeForm[_R], timeout: float | timedelta | None = ..., default: _D
-    ) -> _R | _D: ...
+    def receive[R, D](
+        self, name: str, /, *, type: TypeForm[R], timeout: float | timedelta | None = ..., default: D
+    ) -> R | D: ...
     @overload
     def receive(
         self, name: str, /, *, type: Any = ..., timeout: float | timedelta | None = ..., default: Any = ...
@@ -376,19 +375,19 @@ class CurrentJob:
         return self._steps.blocking("receive", receive, name, type, timeout, () if default is _RAISE else (default,))
 
     @overload
-    async def receive_async(self, name: str, /, *, type: type[_R], timeout: float | timedelta | None = ...) -> _R: ...
+    async def receive_async[R](self, name: str, /, *, type: type[R], timeout: float | timedelta | None = ...) -> R: ...
     @overload
-    async def receive_async(
-        self, name: str, /, *, type: type[_R], timeout: float | timedelta | None = ..., default: _D
-    ) -> _R | _D: ...
+    async def receive_async[R, D](
+        self, name: str, /, *, type: type[R], timeout: float | timedelta | None = ..., default: D
+    ) -> R | D: ...
     @overload
-    async def receive_async(
-        self, name: str, /, *, type: TypeForm[_R], timeout: float | timedelta | None = ...
-    ) -> _R: ...
+    async def receive_async[R](
+        self, name: str, /, *, type: TypeForm[R], timeout: float | timedelta | None = ...
+    ) -> R: ...
     @overload
-    async def receive_async(
-        self, name: str, /, *, type: TypeForm[_R], timeout: float | timedelta | None = ..., default: _D
-    ) -> _R | _D: ...
+    async def receive_async[R, D](
+        self, name: str, /, *, type: TypeForm[R], timeout: float | timedelta | None = ..., default: D
+    ) -> R | D: ...
     @overload
     async def receive_async(
         self, name: str, /, *, type: Any = ..., timeout: float | timedelta | None = ..., default: Any = ...
@@ -409,9 +408,9 @@ class CurrentJob:
         return await self._steps.awaiting("receive", receive, name, type, timeout, given)
 
     @overload
-    def start(self, name: str, jobs: Iterable[_Call[Coroutine[Any, Any, _R]]], /) -> Children[_R]: ...
+    def start[R](self, name: str, jobs: Iterable[_Call[Coroutine[Any, Any, R]]], /) -> Children[R]: ...
     @overload
-    def start(self, name: str, jobs: Iterable[_Call[_R]], /) -> Children[_R]: ...
+    def start[R](self, name: str, jobs: Iterable[_Call[R]], /) -> Children[R]: ...
     @overload
     def start(self, name: str, jobs: Iterable[_AnyCall], /) -> Children[Any]: ...
     def start(self, name: str, jobs: Iterable[Any], /) -> Children[Any]:
@@ -434,9 +433,9 @@ class CurrentJob:
         return Children(self._steps.blocking("start", start, name, jobs))
 
     @overload
-    async def start_async(self, name: str, jobs: Iterable[_Call[Coroutine[Any, Any, _R]]], /) -> Children[_R]: ...
+    async def start_async[R](self, name: str, jobs: Iterable[_Call[Coroutine[Any, Any, R]]], /) -> Children[R]: ...
     @overload
-    async def start_async(self, name: str, jobs: Iterable[_Call[_R]], /) -> Children[_R]: ...
+    async def start_async[R](self, name: str, jobs: Iterable[_Call[R]], /) -> Children[R]: ...
     @overload
     async def start_async(self, name: str, jobs: Iterable[_AnyCall], /) -> Children[Any]: ...
     async def start_async(self, name: str, jobs: Iterable[Any], /) -> Children[Any]:
@@ -446,11 +445,11 @@ class CurrentJob:
         return Children(await self._steps.awaiting("start", start, name, jobs))
 
     @overload
-    def call(
-        self, name: str, job: _Call[Coroutine[Any, Any, _R]], /, *, timeout: float | timedelta | None = ...
-    ) -> _R: ...
+    def call[R](
+        self, name: str, job: _Call[Coroutine[Any, Any, R]], /, *, timeout: float | timedelta | None = ...
+    ) -> R: ...
     @overload
-    def call(self, name: str, job: _Call[_R], /, *, timeout: float | timedelta | None = ...) -> _R: ...
+    def call[R](self, name: str, job: _Call[R], /, *, timeout: float | timedelta | None = ...) -> R: ...
     @overload
     def call(self, name: str, job: _AnyCall, /, *, timeout: float | timedelta | None = ...) -> Any: ...
     def call(self, name: str, job: Any, /, *, timeout: float | timedelta | None = MONTH) -> Any:
@@ -463,11 +462,11 @@ class CurrentJob:
         return steps.blocking("call", call, name, job, timeout)
 
     @overload
-    async def call_async(
-        self, name: str, job: _Call[Coroutine[Any, Any, _R]], /, *, timeout: float | timedelta | None = ...
-    ) -> _R: ...
+    async def call_async[R](
+        self, name: str, job: _Call[Coroutine[Any, Any, R]], /, *, timeout: float | timedelta | None = ...
+    ) -> R: ...
     @overload
-    async def call_async(self, name: str, job: _Call[_R], /, *, timeout: float | timedelta | None = ...) -> _R: ...
+    async def call_async[R](self, name: str, job: _Call[R], /, *, timeout: float | timedelta | None = ...) -> R: ...
     @overload
     async def call_async(self, name: str, job: _AnyCall, /, *, timeout: float | timedelta | None = ...) -> Any: ...
     async def call_async(self, name: str, job: Any, /, *, timeout: float | timedelta | None = MONTH) -> Any:
@@ -491,7 +490,7 @@ current: ContextVar[CurrentJob] = ContextVar("leveret.current_job")
 @overload
 def current_job() -> CurrentJob: ...
 @overload
-def current_job(default: _D, /) -> CurrentJob | _D: ...
+def current_job[D](default: D, /) -> CurrentJob | D: ...
 def current_job(default: Any = _RAISE, /) -> Any:
     """Return the job that this handler is running. Also works in functions that it runs by `asyncio.to_thread`.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, Protocol, TypedDict, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypedDict, Unpack, cast, overload
 from weakref import WeakKeyDictionary
 
 from leveret._base.durations import milliseconds
@@ -13,7 +13,7 @@ from leveret._options.keys import declared_key
 from leveret._options.options import CommonSettings, DefaultSettings, SendOptions, check_names, checked
 from leveret._options.settings import OF_POLICY, Policy, Settings
 from leveret._tasks.middleware import Middleware, checked_middleware, importable, that_define
-from leveret._tasks.sender import P, Sender
+from leveret._tasks.sender import Sender
 from leveret._tasks.spec import Spec, spec_of
 from leveret._tasks.task import NativeTask, Task
 from leveret._types.batches import batching_of
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from leveret._tasks.current_job import CurrentJob
     from leveret._tasks.publishing import Connected
 
-C = TypeVar("C")
 
 MOST_NAME_BYTES = 255
 
@@ -72,7 +71,7 @@ class TaskSettings(NativeSettings, DefaultSettings, total=False):
 class TaskDecorator(Protocol):
     """What `app.task(…)` returns: a decorator that makes a function a `Task`."""
 
-    def __call__(self, function: Callable[P, C], /) -> Task[P, C]:
+    def __call__[**P, C](self, function: Callable[P, C], /) -> Task[P, C]:
         """Make the task."""
         ...
 
@@ -80,7 +79,7 @@ class TaskDecorator(Protocol):
 class NativeDecorator(Protocol):
     """What `app.native(…)` returns: a decorator that makes a function a `NativeTask`."""
 
-    def __call__(self, function: Callable[P, C], /) -> NativeTask[P, C]:
+    def __call__[**P, C](self, function: Callable[P, C], /) -> NativeTask[P, C]:
         """Make the task."""
         ...
 
@@ -357,7 +356,7 @@ def share(kind: Any, name: str | None, given: Mapping[str, Any], function: Any) 
 
 
 @overload
-def task(function: Callable[P, C], /) -> Task[P, C]: ...
+def task[**P, C](function: Callable[P, C], /) -> Task[P, C]: ...
 @overload
 def task(*, name: str | None = None, **settings: Unpack[TaskSettings]) -> TaskDecorator: ...
 def task(function: Any = None, /, *, name: str | None = None, **settings: Unpack[TaskSettings]) -> Any:
@@ -379,7 +378,7 @@ def task(function: Any = None, /, *, name: str | None = None, **settings: Unpack
 
 
 @overload
-def native(function: Callable[P, C], /) -> NativeTask[P, C]: ...
+def native[**P, C](function: Callable[P, C], /) -> NativeTask[P, C]: ...
 @overload
 def native(*, name: str | None = None, **settings: Unpack[NativeSettings]) -> NativeDecorator: ...
 def native(function: Any = None, /, *, name: str | None = None, **settings: Unpack[NativeSettings]) -> Any:

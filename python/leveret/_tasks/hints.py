@@ -7,8 +7,7 @@ module adds those names when a program first asks for one of the dictionaries.
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from datetime import datetime, timedelta
-from importlib import import_module
-from typing import Any, get_type_hints
+from typing import Any
 from uuid import UUID
 
 from leveret._options import options
@@ -26,13 +25,5 @@ _TYPES: tuple[Any, ...] = (
 )
 
 
-def _pydantic_schema(kind: type, _source: Any, handler: Any) -> Any:
-    """Describe a dictionary to pydantic, which accepts only the `TypedDict` of its own dependency on Python 3.11."""
-    return handler(import_module("typing_extensions").TypedDict(kind.__name__, get_type_hints(kind), total=False))
-
-
 for _module in (options, declare):
     vars(_module).update({each.__name__: each for each in _TYPES}, When=When)
-_DICTIONARIES: tuple[Any, ...] = (DefaultSettings, NativeSettings, SendOptions, TaskSettings)
-for _kind in _DICTIONARIES:
-    _kind.__get_pydantic_core_schema__ = classmethod(_pydantic_schema)

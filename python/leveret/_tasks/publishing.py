@@ -16,7 +16,6 @@ from leveret._tasks.current_job import current_job
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable, Iterator
-    from typing import TypeAlias
 
     from leveret._core import Client
     from leveret._jobs.job import Sent
@@ -24,7 +23,7 @@ if TYPE_CHECKING:
     from leveret._options.settings import OneSend, Settings
     from leveret._structs import SentMany
 
-    _Expected: TypeAlias = "tuple[asyncio.Future[Job[Any]], SendingConnection, Client, str, Settings, Any]"
+    type _Expected = tuple[asyncio.Future[Job[Any]], SendingConnection, Client, str, Settings, Any]
     """The future of a send, and the arguments of its `Job`."""
 
 __all__ = [

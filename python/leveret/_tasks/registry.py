@@ -17,12 +17,11 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager, AbstractContextManager
     from datetime import timedelta
     from types import ModuleType
-    from typing import TypeAlias
 
     from leveret._tasks.cron import When
     from leveret._tasks.task import Args, NativeTask, Sender, Task
 
-    Row: TypeAlias = tuple[str, When, Args[Any]]
+    type Row = tuple[str, When, Args[Any]]
     """A schedule as programs give it: its name, when it is due, its job."""
 
 __all__ = [

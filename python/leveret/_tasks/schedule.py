@@ -5,7 +5,7 @@ from __future__ import annotations
 import zlib
 from hashlib import sha256
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -29,8 +29,7 @@ _MOST_JOB_BYTES = 1 << 20
 _PLAIN = 50_000
 """Bytes up to which definitions are stored as they are."""
 
-_Claim: TypeAlias = tuple[str, int, int]
-_T = TypeVar("_T")
+type _Claim = tuple[str, int, int]
 _FIELDS = msgspec.json.Decoder(dict[str, msgspec.Raw])
 
 
@@ -264,7 +263,7 @@ def encode(value: Any) -> bytes:
     return text if len(text) <= _PLAIN else zlib.compress(text, 1)
 
 
-def decode(data: bytes, kind: type[_T]) -> _T:
+def decode[T](data: bytes, kind: type[T]) -> T:
     """Read a stored struct. Raises ValueError if the data is not of that type."""
     try:
         return msgspec.json.decode(data if data.startswith(b"{") else zlib.decompress(data), type=kind)

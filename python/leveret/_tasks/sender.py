@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, TypeVarTuple, cast, overload
+from typing import TYPE_CHECKING, Any, Protocol, cast, overload
 
 from leveret._base.blocking import warn_in_loop
 from leveret._base.former_names import with_former_names
@@ -24,14 +24,9 @@ if TYPE_CHECKING:
 
 __all__ = ["Args", "Sender"]
 
-P = ParamSpec("P")
-R = TypeVar("R")
-C = TypeVar("C", covariant=True)  # noqa: PLC0105 - the name says what it is elsewhere
-Ts = TypeVarTuple("Ts")
-
 
 @with_former_names
-class Args(Generic[P]):
+class Args[**P]:
     """The arguments of one job for `send_many`, a schedule or a child, made by `task.args(…)`, checked like a call.
 
     Attributes:
@@ -59,7 +54,7 @@ class Args(Generic[P]):
 
 if TYPE_CHECKING:
 
-    class _TypedArgs(Args[P], Generic[P, C]):
+    class _TypedArgs[**P, C](Args[P]):
         """For type checkers: an `Args` that knows what its task returns, for `CurrentJob.call` and `start`."""
 
         def _returned(self) -> C: ...
@@ -90,12 +85,12 @@ def _begin_with_id(jobs: Iterable[Any]) -> tuple[bool, Iterable[Any]]:
     return any(map(_id_of, first)), itertools.chain(first, rest)
 
 
-class _Positional(Protocol[*Ts, C]):
+class _Positional[*Ts, C](Protocol):
     def _fn(self, *args: *Ts) -> C: ...
 
 
 @with_former_names
-class Sender(Generic[P, C]):
+class Sender[**P, C]:
     """Sends jobs of one task with fixed options. `Task` is one, and `options` returns others. Thread-safe."""
 
     def __init__(
@@ -164,9 +159,9 @@ class Sender(Generic[P, C]):
         return sender
 
     @overload
-    def send(self: Sender[P, Coroutine[Any, Any, R]], *args: P.args, **kwargs: P.kwargs) -> Job[R]: ...
+    def send[R](self: Sender[P, Coroutine[Any, Any, R]], *args: P.args, **kwargs: P.kwargs) -> Job[R]: ...
     @overload
-    def send(self: Sender[P, R], *args: P.args, **kwargs: P.kwargs) -> Job[R]: ...
+    def send[R](self: Sender[P, R], *args: P.args, **kwargs: P.kwargs) -> Job[R]: ...
     def send(self, *args: Any, **kwargs: Any) -> Any:
         """Send one job. When this returns, the broker has stored it.
 
@@ -234,9 +229,9 @@ class Sender(Generic[P, C]):
         return connection.sends.job(connection, client, spec.name, settings, returns, *sent)
 
     @overload
-    async def send_async(self: Sender[P, Coroutine[Any, Any, R]], *args: P.args, **kwargs: P.kwargs) -> Job[R]: ...
+    async def send_async[R](self: Sender[P, Coroutine[Any, Any, R]], *args: P.args, **kwargs: P.kwargs) -> Job[R]: ...
     @overload
-    async def send_async(self: Sender[P, R], *args: P.args, **kwargs: P.kwargs) -> Job[R]: ...
+    async def send_async[R](self: Sender[P, R], *args: P.args, **kwargs: P.kwargs) -> Job[R]: ...
     async def send_async(self, *args: Any, **kwargs: Any) -> Any:
         """Do what `send` does, without blocking the event loop.
 
@@ -262,13 +257,13 @@ class Sender(Generic[P, C]):
         return await sends.send(connection, client, one, spec.name, settings, returns)
 
     @overload
-    def send_many(self: Sender[P, Coroutine[Any, Any, R]], jobs: Iterable[Args[P]], /) -> Jobs[R]: ...
+    def send_many[R](self: Sender[P, Coroutine[Any, Any, R]], jobs: Iterable[Args[P]], /) -> Jobs[R]: ...
     @overload
-    def send_many(self: Sender[P, R], jobs: Iterable[Args[P]], /) -> Jobs[R]: ...
+    def send_many[R](self: Sender[P, R], jobs: Iterable[Args[P]], /) -> Jobs[R]: ...
     @overload
-    def send_many(self: _Positional[*Ts, Coroutine[Any, Any, R]], jobs: Iterable[tuple[*Ts]], /) -> Jobs[R]: ...
+    def send_many[*Ts, R](self: _Positional[*Ts, Coroutine[Any, Any, R]], jobs: Iterable[tuple[*Ts]], /) -> Jobs[R]: ...
     @overload
-    def send_many(self: _Positional[*Ts, R], jobs: Iterable[tuple[*Ts]], /) -> Jobs[R]: ...
+    def send_many[*Ts, R](self: _Positional[*Ts, R], jobs: Iterable[tuple[*Ts]], /) -> Jobs[R]: ...
     def send_many(self, jobs: Any, /) -> Any:
         """Send many jobs in large messages. When this returns, the broker has stored all of them.
 
@@ -336,15 +331,15 @@ class Sender(Generic[P, C]):
         ) from cause
 
     @overload
-    async def send_many_async(self: Sender[P, Coroutine[Any, Any, R]], jobs: Iterable[Args[P]], /) -> Jobs[R]: ...
+    async def send_many_async[R](self: Sender[P, Coroutine[Any, Any, R]], jobs: Iterable[Args[P]], /) -> Jobs[R]: ...
     @overload
-    async def send_many_async(self: Sender[P, R], jobs: Iterable[Args[P]], /) -> Jobs[R]: ...
+    async def send_many_async[R](self: Sender[P, R], jobs: Iterable[Args[P]], /) -> Jobs[R]: ...
     @overload
-    async def send_many_async(
+    async def send_many_async[*Ts, R](
         self: _Positional[*Ts, Coroutine[Any, Any, R]], jobs: Iterable[tuple[*Ts]], /
     ) -> Jobs[R]: ...
     @overload
-    async def send_many_async(self: _Positional[*Ts, R], jobs: Iterable[tuple[*Ts]], /) -> Jobs[R]: ...
+    async def send_many_async[*Ts, R](self: _Positional[*Ts, R], jobs: Iterable[tuple[*Ts]], /) -> Jobs[R]: ...
     async def send_many_async(self, jobs: Any, /) -> Any:
         """Do what `send_many` does, without blocking the event loop. Another thread reads `jobs`."""
         import asyncio

@@ -309,7 +309,7 @@ class Spec:
         compiled = self.compiled()
         s = self.settings
         owner = self._owner
-        if s.transaction and isinstance(owner, Spec) and all(map(is_, s[:-1], owner.settings)):
+        if s.transaction and isinstance(owner, Spec) and all(map(is_, s[:-1], owner.settings, strict=False)):
             # Only the transaction differs, as it does for each request.
             route = owner.route or owner.find_route()
             self.sending, self.route = owner.sending, route

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from leveret._base.former_names import with_former_names
 from leveret._options.settings import NO_POLICY, Policy, Settings
-from leveret._tasks.sender import Args, C, P, Sender
+from leveret._tasks.sender import Args, Sender
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -18,7 +18,7 @@ __all__ = ["Args", "NativeTask", "Policy", "Sender", "Settings", "Task"]
 
 
 @with_former_names
-class _Declared(Sender[P, C]):
+class _Declared[**P, C](Sender[P, C]):
     """What Python and C++ tasks have in common."""
 
     def __init__(  # noqa: PLR0913, PLR0917 - what a declaration says
@@ -42,7 +42,7 @@ class _Declared(Sender[P, C]):
         return self._spec.function.__qualname__
 
 
-class NativeTask(_Declared[P, C]):
+class NativeTask[**P, C](_Declared[P, C]):
     """A task whose code is in C++. The decorated function only gives its signature.
 
     `App.native` and `leveret.native` make it. It sends jobs with the methods of `Sender`.
@@ -55,7 +55,7 @@ class NativeTask(_Declared[P, C]):
             raise TypeError(f'cannot call "{self.name}" here: its code is in C++; send it: {self.name}.send(...)')
 
 
-class Task(_Declared[P, C]):
+class Task[**P, C](_Declared[P, C]):
     """A task that is a Python function. Calling it runs the function in this process, without a job.
 
     `App.task` and `leveret.task` make it. It sends jobs with the methods of `Sender`.

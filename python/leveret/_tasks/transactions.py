@@ -5,7 +5,7 @@ from __future__ import annotations
 from array import array
 from contextlib import contextmanager
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from leveret import _core
 from leveret._base.django_care import is_set_up
@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from leveret._options.settings import OneSend
     from leveret._tasks.spec import Spec
 
-    _Written: TypeAlias = tuple[bytes, _core.Envelope]
+    type _Written = tuple[bytes, _core.Envelope]
     """A job's line, and where it goes."""
-    Made: TypeAlias = tuple[str, list[str], list[tuple[str, int]], list[int]]
+    type Made = tuple[str, list[str], list[tuple[str, int]], list[int]]
     """The fields of a `_Query` behind its jobs."""
 
 _QUERY_BYTES = 2 << 20

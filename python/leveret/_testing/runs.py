@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from contextvars import Context, copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
 
     from leveret._core import Client, PendingJob, TestWorker
 
-T = TypeVar("T")
 
 MOST_RETRIES = 10_000
 """How many retries a job may ask for during one call, if the test does not decide when they end."""
@@ -234,7 +233,7 @@ class Runs:
         """Return a connection whose sends run their jobs."""
         return _EagerClient(client, self)
 
-    def send(self, publish: Callable[[], T], *, tells: bool = False) -> T:
+    def send[T](self, publish: Callable[[], T], *, tells: bool = False) -> T:
         """Call a function of the core that sends, run its jobs, and raise the first error of their last attempts.
 
         A function that `tells` a job something answers as if it had sent that job.
@@ -272,7 +271,7 @@ class Runs:
             found.append(parent)
         return found
 
-    async def send_async(self, send: Callable[[], T]) -> T:
+    async def send_async[T](self, send: Callable[[], T]) -> T:
         """Call a function that sends eagerly. It blocks the caller's event loop, unless jobs need that loop."""
         if not _in_loop_of_jobs() or self._threads == _MOST_THREADS:
             return send()

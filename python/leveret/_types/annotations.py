@@ -1,7 +1,7 @@
 """Reads the parameters of functions and their annotations, as far as possible.
 
-Names that are imported only for type checkers are missing when the program runs. Python 3.14 and later evaluate
-annotations when they are first read (PEP 649), so reading them can raise NameError.
+Names that are imported only for type checkers are missing when the program runs. Python evaluates annotations
+when they are first read (PEP 649), so reading them can raise NameError.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import inspect
 import sys
 import typing
+from annotationlib import Format, get_annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -24,15 +25,10 @@ def signature_of(function: Callable[..., Any], *, typed: bool = True) -> inspect
 
     Unless it is `typed`, a decorator's own parameters count, because the decorator may supply or take arguments.
     """
-    options: dict[str, Any] = {}
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        options["annotation_format"] = Format.STRING
     if not typed:
         with suppress(ValueError):  # a decorator that is written in C has none
-            return inspect.signature(function, follow_wrapped=False, **options)
-    return inspect.signature(function, **options)
+            return inspect.signature(function, follow_wrapped=False, annotation_format=Format.STRING)
+    return inspect.signature(function, annotation_format=Format.STRING)
 
 
 def is_rearranged(function: Callable[..., Any], count: int, names: Iterable[str]) -> bool:
@@ -105,13 +101,9 @@ def written_field_hints(kind: type[Any]) -> dict[str, Any]:
 
 def _annotations(owner: Any) -> dict[str, Any]:
     """Return the annotations of a function or class. Those with a name that is not defined are strings."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format, get_annotations
-
-        written = get_annotations(owner, format=Format.STRING)
-        found = get_annotations(owner, format=Format.FORWARDREF)
-        return {name: written[name] if _is_unresolved(each) else each for name, each in found.items()}
-    return inspect.get_annotations(owner)
+    written = get_annotations(owner, format=Format.STRING)
+    found = get_annotations(owner, format=Format.FORWARDREF)
+    return {name: written[name] if _is_unresolved(each) else each for name, each in found.items()}
 
 
 def _is_unresolved(annotation: Any) -> bool:

@@ -29,7 +29,7 @@ def with_batching(function: Any, batching: Batching) -> Any:
     )
     functools.update_wrapper(copy, function)
     copy.__kwdefaults__ = function.__kwdefaults__
-    if getattr(function, "__annotate__", None) is None:  # Python 3.14 copies only annotations that are deferred
+    if getattr(function, "__annotate__", None) is None:  # `update_wrapper` copies only annotations that are deferred
         copy.__annotations__ = function.__annotations__
     setattr(copy, _MARK, (copy, batching))
     return copy

@@ -70,7 +70,7 @@ def readable(annotation: Any, known: dict[Any, Any] | None = None) -> Any:  # no
     origin, members = typing.get_origin(annotation), typing.get_args(annotation)
     try:
         msgspec.json.Decoder(annotation)
-    except (TypeError, NameError, ImportError):
+    except TypeError, NameError, ImportError:
         if is_structure(aliases.unsubscripted(annotation)):
             return _bridged(annotation, known)
         if isinstance(annotation, type) and issubclass(annotation, enum.Enum):

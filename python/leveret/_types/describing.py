@@ -416,7 +416,7 @@ class _Walk:
         """Return an object's state. If that cannot travel, its class may still make it from fields with their types."""
         try:
             return self._of_state(value, form, shape)
-        except (_InvalidError, _UnnamedError):
+        except _InvalidError, _UnnamedError:
             raise
         except _RefusedError:
             with suppress(_RefusedError):
@@ -526,7 +526,7 @@ class _State:
         try:
             form = as_read(to_builtins(value))
             self._walk.has_texts |= spelled(form)[1] is not None
-        except (TypeError, ValueError, RecursionError):
+        except TypeError, ValueError, RecursionError:
             raise _lost(value) from None
         for each in dict.fromkeys([shape, OPEN]):
             try:

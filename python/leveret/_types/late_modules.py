@@ -1,7 +1,7 @@
 """The imports that a program has put off, and that may define a missing class."""
 
-from collections.abc import Callable
 from typing import Any
+lazy from collections.abc import Callable
 
 loaders: dict[str, Callable[[], None]] = {}
 """What resolves the lazy imports of each module with tasks. Each is removed when it has run."""

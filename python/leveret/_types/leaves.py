@@ -102,7 +102,7 @@ def _in_zone(value: Any, name: str) -> Any:
 
     try:
         zone = ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         return value
     if type(value) is dt.time:
         return value.replace(tzinfo=zone)

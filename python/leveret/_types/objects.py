@@ -56,7 +56,7 @@ def is_object(kind: Any) -> bool:
 
 
 def is_typed_dict(kind: Any) -> bool:
-    """Return whether a class is a `TypedDict`, also one of typing_extensions, which pydantic needs on Python 3.11."""
+    """Return whether a class is a `TypedDict`, also one of typing_extensions."""
     return hasattr(kind, "__required_keys__") and hasattr(kind, "__total__")
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from leveret._base.clock import now
 from leveret._workflows.replay.calls import inside_step
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Block", "await_in_time", "await_siblings"]
 
-T = TypeVar("T")
 
 _POLL_INTERVAL = 0.01
 
@@ -73,7 +72,7 @@ class _StepTimer:
         return has_fired and self._task.uncancel() <= self._cancelling
 
 
-async def await_in_time(run: Run, deadline: Deadline, step: str, work: Awaitable[T]) -> T:
+async def await_in_time[T](run: Run, deadline: Deadline, step: str, work: Awaitable[T]) -> T:
     """Await what the function of a step has returned. Raises TimedOut if the deadline has cancelled it."""
     timer = _StepTimer(deadline, step)
     try:

@@ -9,7 +9,7 @@ import time
 from contextvars import ContextVar
 from enum import Enum
 from functools import cache
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from leveret import _core
 from leveret._base.blocking import new_lock
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 
 __all__ = ["DOING", "Mistake", "Run"]
 
-T = TypeVar("T")
 
 DOING = {
     "step": "run the step",
@@ -158,7 +157,7 @@ class Run:
         """Return whether the worker stops, and might cut off a step that is somewhat slower than the slowest so far."""
         return (left := self.probe.grace_left()) is not None and left / 1000 < 2 * self.slowest_step + _SPARE
 
-    def through_outages(self, request: Callable[[], T]) -> T:
+    def through_outages[T](self, request: Callable[[], T]) -> T:
         """Make a request of the store. A job that gets no second run repeats it until its worker stops."""
         while True:
             try:

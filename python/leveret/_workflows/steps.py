@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
@@ -36,10 +36,8 @@ if TYPE_CHECKING:
 
 __all__ = ["Steps"]
 
-T = TypeVar("T")
 
-
-def _run_now(coroutine: Coroutine[Any, None, T]) -> T:
+def _run_now[T](coroutine: Coroutine[Any, None, T]) -> T:
     """Return the result of a coroutine that never suspends, and so needs no event loop."""
     try:
         coroutine.send(None)
@@ -91,7 +89,7 @@ class Steps:
 
     # Calls of the handler
 
-    def blocking(self, method: str, operation: Callable[..., T], name: Any, *args: Any) -> T:
+    def blocking[T](self, method: str, operation: Callable[..., T], name: Any, *args: Any) -> T:
         """Make a call for the method of `CurrentJob` or `Children`. `name` is that of its step."""
         warn_of_blocking(method)
         call = self._admit(method, name, is_async=False)
@@ -106,7 +104,7 @@ class Steps:
             self.loop.stop(waiting)
             raise
 
-    def _perform(self, call: Call, operation: Callable[..., T], args: tuple[Any, ...]) -> T:
+    def _perform[T](self, call: Call, operation: Callable[..., T], args: tuple[Any, ...]) -> T:
         if make_error := _run_now(self.replay.decide(call, self.loop)):
             raise make_error()
         return operation(self, call.name, *args)
@@ -197,7 +195,7 @@ class Steps:
             except Exception:
                 with self.recording_outage(call.name):  # only now, because each call would pay for it
                     raise
-        except (Waiting, GeneratorExit):
+        except Waiting, GeneratorExit:
             raise
         except BaseException as error:
             call.is_dropped |= isinstance(error, RetryAfter) or self.catch.is_own(error) or bool(self.run.halted)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from leveret import _core
 from leveret._base.errors import TimedOut, Waiting
@@ -23,7 +23,6 @@ __all__ = [
     "wait_of",
 ]
 
-E = TypeVar("E", bound=BaseException)
 
 _SOONEST, _LATEST = 1000, 3_600_000
 """Milliseconds after which a job looks at the waits of its other branches."""
@@ -75,7 +74,7 @@ def wait_of(steps: str, error: BaseException | None) -> Waiting | None:
     return first if any(isinstance(each, Wait) and each.steps == steps for each in first.args) else None
 
 
-def final(error: E) -> E:
+def final[E: BaseException](error: E) -> E:
     """Mark an error that each retry would meet again. If the handler does not catch it, its job is dead."""
     vars(error)["_is_final"] = True
     return error
@@ -86,7 +85,7 @@ def is_final(error: BaseException) -> bool:
     return any("_is_final" in vars(each) for each in leaves(error))
 
 
-def of_deadline(error: E, deadline: str, *, has_begun: bool = True) -> E:
+def of_deadline[E: BaseException](error: E, deadline: str, *, has_begun: bool = True) -> E:
     """Mark the TimedOut of a `job.timeout`. The marks are stored with the failure."""
     vars(error).update(_deadline=deadline, _has_begun=has_begun)
     return error

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Timeout", "check_may_wait", "deadline", "due_time", "receive", "sleep", "timeout_of"]
 
-Timeout: TypeAlias = "float | timedelta | None"
+type Timeout = float | timedelta | None
 _CENTURY = 100 * 365 * 86_400_000
 """The milliseconds of a wait without a timeout. No duration is longer."""
 _TIMED_OUT = b'{"timed_out":true}'

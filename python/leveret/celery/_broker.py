@@ -85,7 +85,7 @@ def _limit_of(task: Any) -> Any:
     count, _, unit = str(task.rate_limit or 0).partition("/")
     try:
         rate = float(count) / {"": 1, "s": 1, "m": 60, "h": 3600}[unit]
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise ValueError(f'invalid rate_limit {task.rate_limit!r} of "{task.name}": write 10/s, 10/m or 10/h') from None
     return leveret.at_most(math.ceil(rate), per=math.ceil(rate) / rate) if rate else None
 

@@ -132,7 +132,7 @@ def _loaded(name: str, settings: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
     given["settings"] = {key: value for key, value in settings.items() if value is not None}
     try:
         app = find_app(given)
-    except (Error, ValueError):
+    except Error, ValueError:
         raise
     except Exception as error:  # whatever the application raises; Celery exits with 2 then
         sys.excepthook(type(error), error, error.__traceback__)

@@ -10,7 +10,6 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from leveret._base.syntax import syntax_tree
 from leveret._tasks.publishing import connection_of
 from leveret.celery._forgotten import forgotten_tasks, other_integrations
 from leveret.celery._loading import find_app, import_tasks, pool_of
@@ -65,7 +64,7 @@ class _Loader(SourceFileLoader):
 
     def get_code(self, fullname: str) -> CodeType:  # noqa: ARG002 - it loads one file
         """Compile the module. Nothing is written to `__pycache__`."""
-        tree = syntax_tree(self.get_data(self.path), self.path)
+        tree = ast.parse(self.get_data(self.path), self.path)
         guard = ast.parse(f"__import__('sys').modules['{__name__}'].statement()", mode="eval").body
         first = 0 if ast.get_docstring(tree) is None else 1
         tree.body[first:] = [

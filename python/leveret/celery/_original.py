@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import sys
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 from leveret.celery._refusals import refusal
-
-T = TypeVar("T")
 
 _LEFT_OUT = ("celery.", "opentelemetry.")
 """Celery's own receivers manage its workers. OpenTelemetry's look tasks up in Celery, and would never end a span."""
@@ -43,7 +41,7 @@ def _both(own: Any, other: Any) -> Any:
     return type(own.__name__, (own, other), {"__module__": own.__module__})
 
 
-def exception_class(kind: type[T]) -> type[T]:
+def exception_class[T](kind: type[T]) -> type[T]:
     """Return the class to raise, so that `except` catches it also with Celery's class of that name."""
     other = loaded("celery.exceptions", kind.__name__)
     own: Any = kind

@@ -14,7 +14,6 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from leveret._base.syntax import syntax_tree
 from leveret.celery._overrides import UNCALLED, complaint, loaded_overrides
 from leveret.celery._refusals import ATTRIBUTES, refusal
 from leveret.celery._routes import has_functions, routed
@@ -319,7 +318,7 @@ def findings(app: Any) -> tuple[list[str], list[str]]:
     for file, module, package in _modules():
         reader = _Reader(app, module, package, no_steps)
         try:
-            reader.read(syntax_tree(file.read_bytes()))
+            reader.read(ast.parse(file.read_bytes()))
         except (OSError, RecursionError, SyntaxError, ValueError) as error:
             reader.found.append((getattr(error, "lineno", None) or 1, f"cannot read it: {error}"))
         found.update((file, *each) for each in reader.found)

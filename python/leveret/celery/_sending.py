@@ -11,7 +11,7 @@ import socket
 import time
 from contextvars import ContextVar
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from leveret._tasks.spec import spec_of
 from leveret._types.encoding import to_builtins
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     import leveret
 
-Prepared: TypeAlias = dict[str, Any]
+type Prepared = dict[str, Any]
 """`task`, `id`, `args`, `kwargs`, Leveret's `options`, and when it was `made`, from which their durations count."""
 
 HEADER = "celery"

@@ -9,7 +9,7 @@ import sys
 from contextlib import AbstractContextManager, nullcontext
 from functools import cache, partial
 from importlib import import_module
-from typing import Any
+from typing import Any, cast
 
 from leveret.celery._failures import NOTE
 
@@ -70,7 +70,6 @@ def processing(request: Any) -> AbstractContextManager[Any]:
         return _NOTHING
     _ignore_log()
     sdk.get_isolation_scope().set_tag("celery_task_id", request.id)
-    span: AbstractContextManager[Any]
     if hasattr(sdk, "start_transaction"):  # version 2
         found = sdk.continue_trace(request.headers, op="queue.task.celery", name=request.task, source="task")
         span = sdk.start_transaction(found)
@@ -78,7 +77,7 @@ def processing(request: Any) -> AbstractContextManager[Any]:
         sdk.continue_trace(request.headers)
         attributes = {"sentry.op": "queue.process", "sentry.segment.name.source": "task"}
         span = sdk.start_span(name=request.task, parent_span=None, attributes=attributes)
-    return span
+    return cast("AbstractContextManager[Any]", span)
 
 
 def _event(error: BaseException, event: Any, hint: Any, *, is_expected: bool) -> Any:

@@ -11,7 +11,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from leveret._base.job_ids import is_made, split_id
 from leveret._base.lazy_imports import find_through_callers
@@ -19,7 +19,6 @@ from leveret._base.lazy_imports import find_through_callers
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-T = TypeVar("T")
 
 _ALLOWED = re.compile(r'[^\x00-\x20\x7f/"\\\ud800-\udfff]+')
 _LONGEST_ID = 250
@@ -99,7 +98,7 @@ def _chosen_app() -> Any:
     return getattr(this_thread, "app", None) or process.default_app
 
 
-class setting(Generic[T]):  # noqa: N801 - used like a function
+class setting[T]:  # noqa: N801 - used like a function
     """Gives a context variable a value inside a `with` block. Each job has several, and a generator is slower."""
 
     __slots__ = ("_token", "_value", "_variable")

@@ -12,7 +12,7 @@ A chord is a chain in which something follows a group. A node with `passes` has 
 from __future__ import annotations
 
 from itertools import islice, pairwise
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from leveret.celery._refusals import refusal
 from leveret.celery._state import uuid
@@ -21,7 +21,7 @@ from leveret.celery.result import AsyncResult, GroupResult
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-Node: TypeAlias = dict[str, Any]
+type Node = dict[str, Any]
 
 
 def as_list(given: Any) -> list[Any]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Protocol
 
 from leveret.celery.app.task import Task
 
@@ -11,11 +11,8 @@ if TYPE_CHECKING:
 
     from leveret.celery.result import AsyncResult
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
-
-class TaskOf(Task, Generic[P, R]):
+class TaskOf[**P, R](Task):
     """A task with the parameters and the result of its function."""
 
     __name__: str
@@ -29,7 +26,7 @@ class TaskOf(Task, Generic[P, R]):
 class Decorator(Protocol):
     """What `task(…)` returns."""
 
-    def __call__(self, function: Callable[P, R], /) -> TaskOf[P, R]:
+    def __call__[**P, R](self, function: Callable[P, R], /) -> TaskOf[P, R]:
         """Make the function a task."""
         ...
 
@@ -37,6 +34,6 @@ class Decorator(Protocol):
 class BoundDecorator(Protocol):
     """What `task(bind=True)` returns."""
 
-    def __call__(self, function: Callable[Concatenate[Any, P], R], /) -> TaskOf[P, R]:
+    def __call__[**P, R](self, function: Callable[Concatenate[Any, P], R], /) -> TaskOf[P, R]:
         """Make the function a task, which is its first argument."""
         ...

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import leveret
 from leveret._base.clock import monotonic
@@ -31,7 +31,6 @@ __all__ = [
     "result_from_tuple",
 ]
 
-T = TypeVar("T")
 
 _LOOKS_EVERY = 0.1
 """Seconds between two looks at the state for `on_message`. Workers report that often."""
@@ -361,7 +360,7 @@ def check_wait(options: dict[str, Any]) -> None:
             raise refusal(f"get({name}=…)", remedy="call get with a timeout in a loop")
 
 
-def _off_the_loop(call: Callable[[], T]) -> T:
+def _off_the_loop[T](call: Callable[[], T]) -> T:
     """Call a function that waits. Leveret refuses to block an event loop, but Celery's callers may rely on it."""
     import asyncio
     from concurrent.futures import ThreadPoolExecutor

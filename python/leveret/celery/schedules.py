@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import leveret
 from leveret.celery._refusals import Refusing, missing_in, refusal
@@ -12,7 +12,7 @@ from leveret.celery._refusals import Refusing, missing_in, refusal
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    _Field: TypeAlias = int | str | Iterable[int]
+    type _Field = int | str | Iterable[int]
 
 __all__ = ["ParseException", "crontab", "maybe_schedule", "schedule"]
 

@@ -7,7 +7,7 @@ import sys
 from contextlib import contextmanager, redirect_stdout
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 import click
 
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 else:
     _Choice = click.Choice  # not generic before click 8.2
 
-F = TypeVar("F", bound="Callable[..., Any]")
 
 PUBLISH_DEADLINE = 30.0
 BATCH_BYTES = 64 << 10
@@ -85,12 +84,12 @@ yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmati
 as_json = click.option("--json", "as_json", is_flag=True, help="Print the result as one JSON object.")
 
 
-def count_option(flag: str, text: str, *, default: int, most: int) -> Callable[[F], F]:
+def count_option[F: Callable[..., Any]](flag: str, text: str, *, default: int, most: int) -> Callable[[F], F]:
     """Return an option that is a number of things, with its help text."""
     return click.option(flag, type=count(most), default=default, show_default=True, help=text)
 
 
-def limit_option(default: int, text: str) -> Callable[[F], F]:
+def limit_option[F: Callable[..., Any]](default: int, text: str) -> Callable[[F], F]:
     """Return --limit, with its help text."""
     return count_option("--limit", text, default=default, most=1_000_000)
 
@@ -180,7 +179,7 @@ app_option = partial(click.option, "--app", "target", envvar="LEVERET_APP", meta
 """Makes --app, with a help text."""
 
 
-def state_option(states: Sequence[str]) -> Callable[[F], F]:
+def state_option[F: Callable[..., Any]](states: Sequence[str]) -> Callable[[F], F]:
     """Return --state, which chooses among these."""
     text = "Only jobs in this state; can be repeated."
     return click.option("--state", "states", multiple=True, type=click.Choice(states), help=text)
@@ -192,7 +191,7 @@ def url_given(url: str | None) -> str | None:
     return url if source is click.core.ParameterSource.COMMANDLINE else None
 
 
-def queue_options(function: F) -> F:
+def queue_options[F: Callable[..., Any]](function: F) -> F:
     """Add QUEUE… and --queue, which are equivalent."""
     function = click.argument("names", nargs=-1, metavar="[QUEUE]...", callback=names)(function)
     return names_option("--queue", "queues", help="The same as QUEUE; can be repeated.")(function)

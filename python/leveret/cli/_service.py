@@ -93,7 +93,7 @@ def _stopping_unit(own: Path) -> str:
     command = ["systemctl", "show", "--property=OOMPolicy", "--value", unit]
     try:
         answer = subprocess.run(command, capture_output=True, text=True, timeout=_TIMEOUT, check=False)  # noqa: S603 - its name is the kernel's
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     if answer.stdout.strip() != "stop":
         return ""

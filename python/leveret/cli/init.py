@@ -11,7 +11,7 @@ from leveret.cli import _common
 _PYPROJECT = """[project]
 name = "NAME"
 version = "0.1.0"
-requires-python = ">=3.11"
+requires-python = ">=3.15"
 dependencies = ["leveret"]
 
 [project.optional-dependencies]

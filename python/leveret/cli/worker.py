@@ -118,7 +118,7 @@ def _start_again(variables: list[str]) -> int:
     return code
 
 
-def _setting(name: str, text: str, **more: Any) -> Callable[[_common.F], _common.F]:
+def _setting[F: Callable[..., Any]](name: str, text: str, **more: Any) -> Callable[[F], F]:
     """Return the option of a setting, whose `Key` gives its variable, type and default. `more` goes to click."""
     key, flag = KEYS[name], name.replace("_", "-")
     given: dict[str, Any] = {"default": key.default, "show_default": True} if key.default else {}

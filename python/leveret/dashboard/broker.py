@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from concurrent.futures import Future, wait
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from leveret._admin.brokers import is_in_process, store_outage
 from leveret._jobs.green_client import client_class
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret.app import App
 
-T = TypeVar("T")
 
 _AT_ONCE = 8
 """The most open requests, and the most open searches, so that threads do not pile up while no answer comes."""
@@ -48,7 +47,7 @@ class Broker:
         self._threads: set[threading.Thread] = set()
         self._apart: set[Client] = set()
 
-    def ask(self, question: Callable[[Client], T], patience: float | None = None) -> T:
+    def ask[T](self, question: Callable[[Client], T], patience: float | None = None) -> T:
         """Return what a function finds out from the broker. It runs on a thread of its own.
 
         Raises:
@@ -56,11 +55,11 @@ class Broker:
         """
         return self._ask(question, self._patience if patience is None else patience, self._places)
 
-    def search(self, question: Callable[[Client], T]) -> T:
+    def search[T](self, question: Callable[[Client], T]) -> T:
         """Like `ask`, for a question about jobs. It may wait for a long replay, so it has a limit of its own."""
         return self._ask(question, self._for_searches, self._searches)
 
-    def _ask(self, question: Callable[[Client], T], limit: float, places: threading.BoundedSemaphore) -> T:
+    def _ask[T](self, question: Callable[[Client], T], limit: float, places: threading.BoundedSemaphore) -> T:
         if self._state()[0] in _AWAY and not self.store_outage():
             limit = min(limit, _SHORT)  # it connects again by itself
         deadline = time.monotonic() + limit
@@ -87,7 +86,7 @@ class Broker:
             raise refused
         return answer.result()
 
-    def ask_apart(self, question: Callable[[Client], T], patience: float) -> T:
+    def ask_apart[T](self, question: Callable[[Client], T], patience: float) -> T:
         """Like `ask`, but on a separate connection, so that a slow request does not delay the others."""
         url = self._connection.broker_url()
         if is_in_process(url):

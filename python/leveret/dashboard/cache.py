@@ -8,14 +8,13 @@ from __future__ import annotations
 import threading
 import time
 from collections import OrderedDict
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from leveret.dashboard.errors import Refused
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable
 
-T = TypeVar("T")
 
 _SECONDS = 2.0
 _SHARE = 10
@@ -24,7 +23,7 @@ _MOST = 64
 """Answers that are kept: viewers may have many filters."""
 
 
-class Shared(Generic[T]):
+class Shared[T]:
     """One cached answer. Failures are cached too, so that a broker in trouble is not asked more often."""
 
     def __init__(self, read: Callable[[], T]) -> None:
@@ -67,7 +66,7 @@ class Shared(Generic[T]):
         self._until = 0.0
 
 
-class SharedAnswers(Generic[T]):
+class SharedAnswers[T]:
     """Answers to different questions."""
 
     def __init__(self) -> None:

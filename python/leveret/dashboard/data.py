@@ -115,7 +115,7 @@ class Data:
     def _with_drops(self, client: Client, text: str) -> str:
         try:
             return read_cap(client).added_to(text)
-        except (PublishRefused, Unsupported):  # PostgreSQL would log each question of a reader's role
+        except PublishRefused, Unsupported:  # PostgreSQL would log each question of a reader's role
             self._sees_cap = False
             return text
 

@@ -64,7 +64,7 @@ class Relatives:
     def _above(self, job: Job, reply: str) -> list[str]:
         try:
             senders = msgspec.convert(job.headers["celery"], _Senders)
-        except (KeyError, TypeError, msgspec.ValidationError):
+        except KeyError, TypeError, msgspec.ValidationError:
             senders = _Senders()
         return [*map(_stored, filter(None, {self._parent(reply), senders.parent_id, senders.root_id}))]
 
@@ -94,7 +94,7 @@ class Relatives:
             reply = client.last_reply(id_.rpartition("/")[0])
         try:
             values: list[Any] = [msgspec.json.decode(for_people(view.result))]
-        except (msgspec.DecodeError, RecursionError, UnicodeError):  # it has none, or one of another program
+        except msgspec.DecodeError, RecursionError, UnicodeError:  # it has none, or one of another program
             values = []
         groups: list[str] = []
         if (gate := steps_gate(client, id_)) is not None:

@@ -1,8 +1,5 @@
 """Django's task framework: `django.tasks` from Django 6 on, and before that its backport `django-tasks`."""
 
-# Django 5.2 has no source for these modules.
-# pyright: reportMissingModuleSource=false
-
 from __future__ import annotations
 
 from typing import TYPE_CHECKING

@@ -31,7 +31,6 @@ from leveret.django._task_results import header_of, mark_of, plain, result_of, w
 
 if TYPE_CHECKING:
     from leveret._admin.job_info import JobInfo
-    from leveret._tasks.sender import P, R
     from leveret.django._framework import TaskResult
 
 __all__ = ["LeveretBackend"]
@@ -150,7 +149,7 @@ class LeveretBackend(BaseTaskBackend):
                 # Workers and test engines read the queues of the app's tasks.
                 app.task(name=f"{QUEUE_READER}{queue}", queue=str(queue), **self._settings)(_read_queue)
 
-    def enqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+    def enqueue[**P, R](self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         """Send a job. On the site's own database, a job that is sent inside `atomic` is part of that transaction."""
         self.validate_task(task)
         app, at = site_app(), task.run_after

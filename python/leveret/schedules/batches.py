@@ -10,7 +10,7 @@ so that a new leader sends the same message again. On a broker without keys both
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._base.queue_names import is_ordered
 from leveret._base.tick_ids import message_id
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from leveret._tasks.cron import When
     from leveret._tasks.schedule import Definition
 
-    _Route: TypeAlias = tuple[str, str, int, str, int, bool]
+    type _Route = tuple[str, str, int, str, int, bool]
     """The fields of their definitions that the jobs of one message have in common."""
 
 _MESSAGES = 100

@@ -9,7 +9,7 @@ without workers removes nothing.
 from __future__ import annotations
 
 import hashlib
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from leveret._tasks.registry import AnyApp, Row
     from leveret._tasks.schedule import Definition
 
-    _Known: TypeAlias = tuple[tuple[Any, ...] | None, Definition]
+    type _Known = tuple[tuple[Any, ...] | None, Definition]
     """A schedule's comparison key and its definition."""
 
 _MOST_CHECKSUMS = 10_000
@@ -89,7 +89,7 @@ def defined(
 def _fields(row: Row) -> Row:
     try:
         name, when, job = row
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise TypeError(f"a schedule must be (name, when, task.args(...)), not {row!r}") from None
     return name, when, job
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TYPE_CHECKING
 
 from leveret._tasks.schedule import encode
 
@@ -12,9 +12,9 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
-Fact: TypeAlias = tuple[str, bytes | None, int]
+type Fact = tuple[str, bytes | None, int]
 """A name, its value or None if it was removed, and the revision."""
-Change: TypeAlias = tuple[str, bytes | None]
+type Change = tuple[str, bytes | None]
 
 PART = "#"
 """Follows a fact's name, with a number, in the names of the facts that continue its value."""
@@ -22,8 +22,6 @@ _MOST_BYTES = 1 << 20
 """The broker's limit for a value."""
 _ALL_EVERY = 60.0
 """Seconds after which all facts are read again: the revisions of a restored database say nothing about what changed."""
-
-_T = TypeVar("_T")
 
 
 class Facts:
@@ -78,7 +76,7 @@ def _part(name: str, number: int) -> str:
     return f"{name}{PART}{number}" if number else name
 
 
-def split(items: list[_T], struct_of: Callable[[list[_T]], object]) -> list[bytes]:
+def split[T](items: list[T], struct_of: Callable[[list[T]], object]) -> list[bytes]:
     """Return items as the values of as many facts as they need."""
     value = encode(struct_of(items))
     if len(value) <= _MOST_BYTES or len(items) == 1:

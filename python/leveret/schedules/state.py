@@ -27,7 +27,7 @@ from __future__ import annotations
 
 import logging
 from secrets import token_hex
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -39,7 +39,7 @@ from leveret.schedules.facts import PART, Change, Fact
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    _Chosen: TypeAlias = tuple[Definition, Group]
+    type _Chosen = tuple[Definition, Group]
     """An active schedule, and where it comes from."""
 
 FORGOTTEN = 600_000

@@ -1,8 +1,8 @@
 """A parked job says which answer it waits for, before anybody has tried one."""
 
 from dataclasses import dataclass, field
-from datetime import date
 from typing import Any, Literal
+lazy from datetime import date
 
 import leveret
 import pydantic
@@ -21,7 +21,7 @@ class Decision:
 
 @dataclass
 class Tree:
-    children: list["Tree"] = field(default_factory=list)
+    children: list[Tree] = field(default_factory=list)
 
 
 class Review(pydantic.BaseModel):

@@ -74,32 +74,6 @@ def stubborn():
 app.worker().start()
 stubborn.send()
 """,
-    "the clean-up after a time limit": """
-from leveret._handlers import interrupts
-
-interrupts.clear_pending = busy
-if sys.version_info >= (3, 12):  # it needs no clean-up
-    inside.set()
-
-@app.task(soft_limit=0.01)
-def convert():
-    try:
-        while True:
-            time.sleep(0.001)
-    except leveret.SoftTimeLimit:
-        return
-
-with app.worker():
-    convert.send().result(timeout=30)
-""",
-    "the wait for the interpreter's lock": """
-import atexit
-
-app.close()
-sys.setswitchinterval(0.05)
-inside.set()
-atexit.register(leveret._core.raise_in_thread, threading.get_ident(), None)  # on Python 3.11, it starts a thread
-""",
 }
 
 

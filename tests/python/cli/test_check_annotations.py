@@ -7,8 +7,6 @@ import sys
 
 import pytest
 
-# From Python 3.14 on, annotations are evaluated when they are read, so programs need no import for that.
-HEAD = "" if sys.version_info >= (3, 14) else "from __future__ import annotations"
 TASKS = """
 import dataclasses
 from typing import TYPE_CHECKING
@@ -47,7 +45,7 @@ with tasks.app.worker():
 
 @pytest.fixture
 def python(tmp_path):
-    (tmp_path / "tasks.py").write_text(HEAD + TASKS)
+    (tmp_path / "tasks.py").write_text(TASKS)
 
     def run(*words):
         done = subprocess.run([sys.executable, *words], cwd=tmp_path, capture_output=True, text=True, check=False)

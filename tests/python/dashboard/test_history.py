@@ -41,7 +41,7 @@ def succeeded(history: History, now: int, span: str = "hour") -> int:
 
 @pytest.fixture
 def opened():
-    """Opens histories, and closes them after the test. Python 3.13 warns of an open one, in a later test."""
+    """Opens histories, and closes them after the test. Python warns of an open one, in a later test."""
     with ExitStack() as stack:
         yield lambda path: stack.enter_context(closing(History(path)))
 

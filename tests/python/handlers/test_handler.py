@@ -787,7 +787,7 @@ with app.worker(threads=2) as worker:
 
 
 def test_a_fork_leaves_the_worker_to_the_parent(tmp_path: Any) -> None:
-    # Python 3.12 and later warn of every fork amid threads.
+    # Python warns of every fork amid threads.
     words = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", FORKED, f"sqlite:///{tmp_path}/jobs.db"]
     done = subprocess.run(words, check=True, capture_output=True, text=True, timeout=240)
     assert (done.stdout, done.stderr) == ("0 in the child\n5 5\n", "")

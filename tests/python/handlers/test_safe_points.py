@@ -77,7 +77,7 @@ def test_an_interrupt_comes_after_shared_code_has_finished(app, cause, place, mo
         try:
             places.get(place, connect)()
             spin()
-        except (leveret.SoftTimeLimit, leveret.JobCancelled, SystemExit):
+        except leveret.SoftTimeLimit, leveret.JobCancelled, SystemExit:
             seen.append("interrupted")
 
     with app.worker():

@@ -6,7 +6,6 @@ import ast
 import re
 
 import pytest
-from leveret._base.syntax import syntax_tree
 from support.paths import ROOT
 
 PACKAGE = ROOT / "python/leveret"
@@ -29,7 +28,7 @@ KIND = re.compile(r"(amqps?|rabbitmq|sqlite|memory|postgres(ql)?)(:/*)?")
 
 def findings(source, *, checks_a_broker=False):
     """Return the lines of a module that do what only `leveret._admin` may."""
-    nodes = list(ast.walk(syntax_tree(source)))
+    nodes = list(ast.walk(ast.parse(source)))
     docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
     built = {part for node in nodes if isinstance(node, ast.JoinedStr) for part in node.values}  # such as a new URL
     imported = {name.asname or name.name for node in nodes if isinstance(node, ast.ImportFrom) for name in node.names}

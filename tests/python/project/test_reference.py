@@ -10,7 +10,6 @@ import re
 import runpy
 
 import pytest
-from leveret._base.syntax import syntax_tree
 from support.paths import ROOT
 
 MODULES = ["leveret", "leveret.errors", "leveret.testing", "leveret.logs", "leveret.dashboard", "leveret.otel"]
@@ -25,7 +24,7 @@ def test_the_page_names_each_public_module():
 
 
 def source_of(module):
-    return syntax_tree(inspect.getsource(importlib.import_module(module)))
+    return ast.parse(inspect.getsource(importlib.import_module(module)))
 
 
 def public_names(module):

@@ -10,8 +10,7 @@ import sys
 import pytest
 from support.paths import ROOT
 
-OLD = "leveret-1.0-{}-manylinux_2_34_x86_64.whl"
-BOTH = [OLD.format("cp311-cp311"), OLD.format("cp312-abi3")]
+WHEEL = "leveret-1.0-cp315-abi3-manylinux_2_34_x86_64.whl"
 
 
 @pytest.fixture
@@ -20,12 +19,10 @@ def make_wheel(monkeypatch):
     return runpy.run_path(str(ROOT / "scripts/make_wheel"))
 
 
-def test_a_release_needs_both_wheels_and_no_newer_glibc_than_that_of_rhel_9(make_wheel):
+def test_a_release_needs_no_newer_glibc_than_that_of_rhel_9(make_wheel):
     unfit = make_wheel["unfit_for_release"]
-    assert unfit(BOTH) == []
-    (missing,) = unfit(BOTH[:1])
-    assert "none for Python 3.12 and later" in missing
-    (newer,) = unfit([BOTH[0], BOTH[1].replace("2_34", "2_38_x86_64.manylinux_2_39")])
+    assert unfit(WHEEL) == ""
+    newer = unfit(WHEEL.replace("2_34", "2_38_x86_64.manylinux_2_39"))
     assert "needs glibc 2.38, not 2.34; build it on Debian 12" in newer
 
 

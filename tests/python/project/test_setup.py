@@ -195,11 +195,11 @@ def test_an_old_python_is_named_and_exits_with_2(
     setup: ModuleType, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(sys, "argv", ["setup"])
-    monkeypatch.setattr(sys, "version_info", (3, 10, 12, "final", 0))
+    monkeypatch.setattr(sys, "version_info", (3, 14, 8, "final", 0))
     with pytest.raises(SystemExit) as stopped:
         setup.main()
     assert stopped.value.code == 2
-    assert "3.11 or newer" in capsys.readouterr().err
+    assert "3.15 or newer" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -355,7 +355,7 @@ def test_test_tools_are_installed_without_a_second_build(setup, tmp_path, monkey
 def test_the_installed_package_uses_the_checkouts_python_files(
     setup: ModuleType, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    package = tmp_path / ".venv/lib/python3.11/site-packages/leveret"
+    package = tmp_path / ".venv/lib/python3.15/site-packages/leveret"
     sources = tmp_path / "python/leveret"
     for folder in (package, sources / "cli"):
         folder.mkdir(parents=True)

@@ -7,7 +7,6 @@ import re
 from typing import TYPE_CHECKING
 
 import pytest
-from leveret._base.syntax import syntax_tree
 from support.paths import ROOT
 
 if TYPE_CHECKING:
@@ -40,7 +39,7 @@ def strings_of(file: Path) -> str:
     """Return a file's string literals, one on each line. Adjacent ones are joined, and comments do not count."""
     text = file.read_text()
     if file.suffix in {".py", ""}:
-        nodes = list(ast.walk(syntax_tree(text)))
+        nodes = list(ast.walk(ast.parse(text)))
         docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
         values = [node.value for node in nodes if isinstance(node, ast.Constant) and node not in docstrings]
         return "\n".join(value for value in values if isinstance(value, str))

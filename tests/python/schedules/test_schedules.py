@@ -2,10 +2,9 @@
 
 import queue
 import threading
-from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from itertools import count
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import leveret
 import msgspec
@@ -24,6 +23,9 @@ from leveret.schedules.lateness import LateSchedules
 from leveret.schedules.scheduler import Scheduler
 from leveret.schedules.state import TICKS
 from leveret.testing import Engine
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
 
 SECOND = 1000
 HOUR = 3600 * SECOND

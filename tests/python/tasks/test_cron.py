@@ -5,17 +5,19 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from functools import cache
 from pathlib import Path
-from typing import Any, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from zoneinfo import ZoneInfo
 
 import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 from leveret._tasks.cron import cron, every
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
 
 CASES = list(
     csv.DictReader(Path(__file__).with_name("cron_cases.tsv").read_text(encoding="utf-8").splitlines(), delimiter="\t")

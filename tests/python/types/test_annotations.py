@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def _made(code: str) -> Callable[..., Any]:
-    """Return `f` of a module without `from __future__ import annotations`: Python 3.14 evaluates it when asked."""
+    """Return `f` of a module without `from __future__ import annotations`: Python evaluates it when asked."""
     names: dict[str, Any] = {"Missing": int}
     exec(compile(code, "made", "exec", dont_inherit=True), names)  # noqa: S102 - as a module of its own
     del names["Missing"]

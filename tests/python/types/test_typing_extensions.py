@@ -1,4 +1,4 @@
-"""Aliases, `ReadOnly` and `extra_items` as Python 3.11 has them. tests/new_python has Python's own."""
+"""Aliases, `ReadOnly` and `extra_items` of typing_extensions. tests/python/new_syntax has Python's own."""
 
 from datetime import date
 from typing import NotRequired, TypeVar
@@ -6,10 +6,10 @@ from typing import NotRequired, TypeVar
 import leveret
 import pytest
 from support.sent_values import DAY, echo_of, travelled
-from typing_extensions import ReadOnly, TypeAliasType, TypedDict
+from typing_extensions import ReadOnly, TypeAliasType, TypedDict  # noqa: UP035 - what is tested
 
 T = TypeVar("T")
-Tree = TypeAliasType("Tree", "T | list[Tree[T]]", type_params=(T,))
+Tree = TypeAliasType("Tree", "T | list[Tree[T]]", type_params=(T,))  # noqa: UP040 - as above
 
 
 class Days(TypedDict, extra_items=date):
@@ -27,7 +27,7 @@ def test_values_are_converted_and_checked(annotation, around):
 
 
 class Note(TypedDict):
-    title: "ReadOnly[NotRequired[str]]"
+    title: ReadOnly[NotRequired[str]]
     body: object
 
 

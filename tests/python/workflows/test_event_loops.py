@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import sys
 import threading
 import time
 import weakref
@@ -16,7 +15,6 @@ import pytest
 from leveret import current_job
 from leveret._handlers.coroutines import running_coroutines
 from leveret._workflows.asyncio_support import internals, passed_deadlines
-from leveret._workflows.asyncio_support.timeouts import Timeouts
 from leveret._workflows.asyncio_support.timers import timers_around
 from leveret._workflows.journal.entries import Entries
 from leveret._workflows.journal.journal import Journal
@@ -174,21 +172,6 @@ def payment(limited, paid, *, pays_inside=True):
 def test_any_timeout_between_two_steps_is_final(any_app, limited):
     paid = []
     assert (outcome(any_app, payment(limited, paid), soft_limit=600), paid) == ("second", ["second"])
-
-
-def test_a_timeout_that_ends_together_with_a_step_is_final(app, monkeypatch):
-    paid, leave = [], Timeouts.leave
-
-    def leave_late(timeouts, call, order):
-        if call.name == "quote" and not paid:
-            call.timers[0].when = 0
-            call.timers[0].fire()
-        return leave(timeouts, call, order)
-
-    if sys.version_info < (3, 12):  # later, `wait_for` cancels in its timer's callback, so no step ends in between
-        monkeypatch.setattr(Timeouts, "leave", leave_late)
-        monkeypatch.setitem(globals(), "LIMIT", 60)
-    assert (outcome(app, payment(wait_for, paid)), paid) == ("second", ["second"])
 
 
 async def timeout(work):
@@ -762,7 +745,7 @@ def test_no_step_of_a_failed_gather_follows_the_undo(any_app, maker, times_out):
 
         try:
             await asyncio.gather(*map(MAKERS[maker], (above(), reserve())))
-        except (ZeroDivisionError, TimeoutError):
+        except ZeroDivisionError, TimeoutError:
             failed.set()
             await job.undo_async("refund", done.append, "refund")
             await job.sleep_async("pause", 1)

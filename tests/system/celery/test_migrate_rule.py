@@ -315,9 +315,9 @@ def test_a_site_moves_and_returns_through_sentinel(tmp_path):
     port, config = free_port(), tmp_path / "sentinel.conf"
     with RedisServer("appendonly no") as server:
         config.write_text(f"bind 127.0.0.1\nport {port}\nsentinel monitor main 127.0.0.1 {server.port} 1\n")
-        with subprocess.Popen(["redis-server", config, "--sentinel"], cwd=tmp_path, stdout=subprocess.PIPE) as sentinel:
+        with subprocess.Popen(["redis-server", config, "--sentinel"], cwd=tmp_path, stdout=subprocess.PIPE) as watcher:
             try:
-                assert any(b"+monitor" in line for line in sentinel.stdout)
+                assert any(b"+monitor" in line for line in watcher.stdout)
                 site = Site(tmp_path, ";".join([f"sentinel://127.0.0.1:{port}/2"] * 2), f"sqlite:///{tmp_path}/jobs.db")
                 site.add("old", "app.conf.broker_transport_options = {'master_name': 'main'}")
                 site.python("old", "add.apply_async([1], task_id='job')")
@@ -328,7 +328,7 @@ def test_a_site_moves_and_returns_through_sentinel(tmp_path):
                     site.back(options(master_name="main"))
                     until(lambda: ran(site) == ["job"], "the job")
             finally:
-                sentinel.terminate()
+                watcher.terminate()
 
 
 @NIGHT

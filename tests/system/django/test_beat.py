@@ -20,7 +20,7 @@ def note(text: str, times: int = 1) -> None:
     with open(settings.BASE_DIR / "notes", "a") as file:
         file.write(f"{text * times} {leveret.current_job().headers['periodic_task_name']}\\n")
 
-from django_tasks import task
+from django.tasks import task
 
 @task
 def of_django(text):

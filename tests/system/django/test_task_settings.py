@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
 import pytest
 from support.django_site import Site
 
@@ -24,7 +27,7 @@ def refund(order):
 """
 PROGRAM = """
 import dataclasses
-from django_tasks import task
+from django.tasks import task
 from leveret.testing import Engine
 from shop.tasks import *
 
@@ -55,8 +58,16 @@ for settings, text in (({"time_limit": 5}, "use hard_limit"), ({"max_retries": -
 """
 
 
-def test_the_keywords_of_a_task_win_over_the_options_of_its_backend(tmp_path):
+@pytest.mark.parametrize(
+    ("packages", "framework"),
+    [(["django==6.1.4"], "django.tasks"), (["django==5.2.20", "django-tasks==0.12.0"], "django_tasks")],
+)
+def test_the_keywords_of_a_task_win_over_the_options_of_its_backend(tmp_path, monkeypatch, packages, framework):
+    # The other tests have Django 6.0, which passes no keywords on.
+    pip = (sys.executable, "-m", "pip", "--disable-pip-version-check", "install", "-q", "--no-compile")
+    subprocess.run([*pip, "--target", tmp_path / "packages", *packages], check=True, capture_output=True)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "packages"))
     settings = 'TASKS["once"] = {**TASKS["default"], "OPTIONS": {"max_retries": 1, "expires": 600}}'
     site = Site(tmp_path, settings=settings, page="frameworks/django-tasks.md")
-    site.append("shop/tasks.py", TASKS)
-    site.run(PROGRAM)
+    site.write("shop/tasks.py", (tmp_path / "shop/tasks.py").read_text().replace("django.tasks", framework) + TASKS)
+    site.run(PROGRAM.replace("django.tasks", framework))

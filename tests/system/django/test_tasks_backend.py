@@ -11,13 +11,13 @@ from support.django_site import Site
 
 SETTINGS = """
 TASKS["patient"] = {**TASKS["default"], "OPTIONS": {"max_retries": 20, "backoff": lambda failures: 0}}
-TASKS["other"] = {"BACKEND": "django_tasks.backends.dummy.DummyBackend"}
+TASKS["other"] = {"BACKEND": "django.tasks.backends.dummy.DummyBackend"}
 """
 TASKS = """
 import os, time, leveret
 from django.conf import settings
 from django.db import connection
-from django_tasks import signals
+from django.tasks import signals
 
 class Odd(Exception):
     pass
@@ -71,8 +71,8 @@ PROGRAM = """
 from datetime import timedelta
 from asgiref.sync import async_to_sync
 from django.utils import timezone
-from django_tasks import default_task_backend as backend
-from django_tasks.exceptions import TaskResultDoesNotExist, TaskResultMismatch
+from django.tasks import default_task_backend as backend
+from django.tasks.exceptions import TaskResultDoesNotExist, TaskResultMismatch
 from shop.tasks import *
 
 def ended(result):
@@ -114,7 +114,7 @@ def site(request, tmp_path):
     indirect=True,
 )
 def test_a_worker_runs_djangos_tasks_and_results_tell_of_each_state(site):
-    site.append("shop/urls.py", "from django_tasks import task\n@task\ndef in_a_view():\n    return 1\n")
+    site.append("shop/urls.py", "from django.tasks import task\n@task\ndef in_a_view():\n    return 1\n")
     with site.worker("--processes", "1", "--threads", "2"):
         site.run(f"""{PROGRAM}
 from shop.urls import in_a_view
@@ -188,12 +188,12 @@ if connection.vendor == "postgresql":
 @pytest.mark.long("starts a program with Django")
 def test_values_options_and_failures_keep_djangos_meaning(tmp_path):
     site = site_of(tmp_path, "USE_TZ = False\nLEVERET = {'defaults': {'expires': 60}}")
-    site.write("shop/not_loaded.py", "from django_tasks import task\n@task\ndef secret():\n    pass\n")
+    site.write("shop/not_loaded.py", "from django.tasks import task\n@task\ndef secret():\n    pass\n")
     site.run(f"""{PROGRAM}
 import datetime, importlib, sys
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.safestring import mark_safe
-from django_tasks.exceptions import InvalidTaskError
+from django.tasks.exceptions import InvalidTask
 from leveret.django.backend import LeveretBackend
 from leveret.testing import Engine
 
@@ -245,7 +245,7 @@ assert app.job(late.id).state() == "scheduled"
 call_command("leveret", "jobs", "show", late.id)
 importlib.reload(sys.modules["shop.tasks"])
 assert backend.get_result(late.id).task.func is sys.modules["shop.tasks"].total.func
-pytest.raises(InvalidTaskError, task, lambda: 1)
+pytest.raises(InvalidTask, task, lambda: 1)
 for options, said in [({{"url": "memory://"}}, "LEVERET"), ({{"retries": 1}}, "max_retries"), ({{"expires": 0}}, "0")]:
     with pytest.raises(ImproperlyConfigured, match=said):
         LeveretBackend("default", {{"OPTIONS": options}})

@@ -278,7 +278,7 @@ def test_a_job_of_the_largest_size_runs_with_a_chosen_id(site):
         try:
             job = site.send("measure", "x" * size, id=site.id)
             break
-        except (ValueError, leveret.PublishRefused):
+        except ValueError, leveret.PublishRefused:
             size -= 8
     with site.worker():
         assert job.result(PATIENCE) == size

@@ -178,6 +178,6 @@ def test_a_send_that_ends_before_the_delay_queues_exist_names_them(site):
 def is_sent(app):
     try:
         app.send_task("child", (0,))
-    except (leveret.BrokerUnavailable, leveret.PublishUnknown):
+    except leveret.BrokerUnavailable, leveret.PublishUnknown:
         return False
     return True

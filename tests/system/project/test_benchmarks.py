@@ -3,13 +3,13 @@ import os
 import re
 import subprocess
 import sys
-from pathlib import Path
 from xml.etree import ElementTree as ET
+lazy from pathlib import Path
 
 import pytest
 from support.paths import ROOT
-from support.rabbitmq_node import RabbitNode
 from support.redis_server import RedisServer
+lazy from support.rabbitmq_node import RabbitNode
 
 pytestmark = pytest.mark.nightly("measures; run it yourself if you change benchmarks/")
 

@@ -121,7 +121,7 @@ def _job_in(view: JobView, message: Message | None) -> Job | Outcome | None:
 def _plain(result: bytes) -> Any:
     try:
         return msgspec.json.decode(for_people(result) or b"null")
-    except (msgspec.DecodeError, RecursionError, UnicodeError):  # another program may have written anything
+    except msgspec.DecodeError, RecursionError, UnicodeError:  # another program may have written anything
         return result.decode(errors="replace")
 
 

@@ -11,7 +11,7 @@ import math
 import sys
 import time
 from itertools import dropwhile, islice, takewhile
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._admin.jobs.calls import contains, part_of
 from leveret._admin.jobs.finished import Record, jobs_of, record_pages
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
-T = TypeVar("T")
 
 _PAGE = 100
 _MANY = 1000
@@ -99,7 +98,7 @@ class Search:
         """Whether nothing was found for too long."""
         return self._looked_at >= _AT_LEAST and time.monotonic() - self._found > self.patience
 
-    def through(self, queue: str, state: str, of: int | None, items: Iterator[T]) -> Iterator[T]:
+    def through[T](self, queue: str, state: str, of: int | None, items: Iterator[T]) -> Iterator[T]:
         """Yield the messages or dead jobs of a queue until the search is over. `of` is how many there are."""
         for looked_at, item in enumerate(items):
             if self.over:

@@ -38,7 +38,7 @@ def key_type(limit: Limit, function: Callable[..., Any]) -> KeyType:
     default = _core.limit_key(json.dumps(described["default"]), spelling) if "default" in described else None
     try:
         return KeyType(readable(annotation_of(function, limit.key)), spelling, default)
-    except (TypeError, NameError, ImportError):
+    except TypeError, NameError, ImportError:
         return KeyType(Any, spelling, default)
 
 

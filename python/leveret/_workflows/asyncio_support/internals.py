@@ -73,7 +73,6 @@ def check_internals() -> None:
         "wait": is_in_race(waited),
         "as_completed": is_in_race(completed),
         "timeout": hasattr(asyncio.Timeout, EXPIRING[0]),
-        "wait_for": sys.version_info >= (3, 12) or hasattr(asyncio.tasks, EXPIRING[1]),
     }
     waiting.close()
     first.close()

@@ -7,7 +7,7 @@ import time
 from concurrent import futures
 from concurrent.futures import Future
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from leveret._base.errors import JobCancelled, SoftTimeLimit
 from leveret._base.step_threads import start_step
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
 __all__ = ["INTERRUPTIONS", "RunningSteps"]
 
-T = TypeVar("T")
 
 INTERRUPTIONS = (asyncio.CancelledError, SoftTimeLimit, JobCancelled, GeneratorExit)
 _MOST_THREADS = 32
@@ -53,7 +52,7 @@ class RunningSteps:
             del self._begun[done]
             done.set_result(None)
 
-    async def in_thread(self, function: Callable[[], T]) -> T:
+    async def in_thread[T](self, function: Callable[[], T]) -> T:
         """Call the function of the caller's step in a thread, which goes on if the caller is cancelled."""
         async with self._threads.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(_MOST_THREADS)):
             thread = start_step(function)

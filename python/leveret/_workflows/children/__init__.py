@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Generator, Iterator
@@ -13,20 +13,19 @@ if TYPE_CHECKING:
 
 __all__ = ["MONTH", "Children"]
 
-R = TypeVar("R")
 
 MONTH = 30 * 86_400
 """The default timeout of a wait, in seconds."""
 
 
-class _Later(Protocol[R]):
+class _Later[R](Protocol):
     """Awaiting it gives a list. `async for` gives the same values, and reads them in pages."""
 
     def __await__(self) -> Generator[Any, None, list[R]]: ...
     def __aiter__(self) -> AsyncIterator[R]: ...
 
 
-class Children(Generic[R]):
+class Children[R]:
     """The jobs of one `CurrentJob.start`, in the order sent. Use it only in the handler that has started them."""
 
     __slots__ = ("_group",)

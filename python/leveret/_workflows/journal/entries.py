@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import weakref
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from leveret._base.blocking import new_lock
 from leveret._jobs.steps_format import CUT, DEADLINE, FAILED, RESULT, STEP, UNTIL, entries, keys_beside
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 
 __all__ = ["BYTES", "Entries", "lazy_property"]
 
-T = TypeVar("T")
 
 BYTES = "bytes"
 """In `Entries.totals`: the size of the values, without the copies of children's results."""
@@ -167,8 +166,8 @@ class Entries:
                 self.failed.add(key.removeprefix(FAILED))
 
 
-class lazy_property(Generic[T]):  # noqa: N801 - a decorator
-    """A `cached_property` for what a run derives from its entries. That of Python 3.11 has one lock for all jobs."""
+class lazy_property[T]:  # noqa: N801 - a decorator
+    """A `cached_property` for what a run derives from its entries. Unlike Python's, it has a lock for each run."""
 
     def __init__(self, compute: Callable[[Any], T]) -> None:
         self._compute = compute

@@ -354,7 +354,7 @@ def _validation_error(kind: Any, title: str, findings: list[Any], hides_input: b
         each.update(loc=tuple(each["loc"]), input=each.get("input"))
         try:
             kind.from_exception_data(title, [each])
-        except (KeyError, TypeError):  # not one of pydantic's own types
+        except KeyError, TypeError:  # not one of pydantic's own types
             each["type"] = custom(each["type"], each["msg"], each.get("ctx"))
     return kind.from_exception_data(title, findings, hide_input=hides_input)
 

@@ -80,7 +80,7 @@ def connected(url: str, options: dict[str, Any], **more: Any) -> Generator[Any]:
     more.setdefault("ssl", url.startswith(("rediss:", "amqps:")))
     try:
         connection = kombu.Connection(url, transport_options=options, connect_timeout=PATIENCE, **more)
-    except (KeyError, TypeError, ValueError):  # its text may have a part of the password
+    except KeyError, TypeError, ValueError:  # its text may have a part of the password
         remedy = "check its parameters, and percent-encode / ? # in its password"
         raise ValueError(f"cannot read the URL of Celery's broker: {remedy}") from None
     if connection.ssl:

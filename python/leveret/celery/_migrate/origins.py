@@ -5,8 +5,8 @@ Only virtual hosts and Redis databases are compared, because a server has many n
 
 from typing import Any
 
-from leveret._core import Client
 from leveret.celery._migrate.brokers import is_rabbitmq
+lazy from leveret._core import Client
 
 
 def _fact(celery: Any) -> tuple[str, str]:

@@ -1,8 +1,8 @@
 """Finds the broker that the app's own settings name, which tells a mistyped URL from the right one."""
 
 import os
-from collections.abc import Callable
 from typing import Any
+lazy from collections.abc import Callable
 
 from leveret._tasks.publishing import connection_of
 from leveret.celery._loading import import_tasks

@@ -124,7 +124,7 @@ class Redis:
         try:
             message, exchange, key = json.loads(text)
             bound, of_app = self.keys.bound(exchange, key), queues_for_key(self._conf, key)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return Waiting(self._unacked, None)
         found = in_one_of(bound & of_app or bound or of_app, key, self._message(json.dumps(message)), self._unacked)
         found.is_held = True

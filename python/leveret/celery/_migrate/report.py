@@ -6,7 +6,7 @@ import signal
 import sys
 from collections import Counter, defaultdict
 from contextlib import ExitStack, contextmanager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -16,7 +16,6 @@ from leveret.cli import _common
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable
 
-T = TypeVar("T")
 _MAX_PRINTED = 200
 _PASSES = 10
 
@@ -92,7 +91,7 @@ class Report:
     def _counted(self) -> int:
         return sum(counts.total() for counts in self._counts.values())
 
-    def move_all(
+    def move_all[T](
         self, read: Callable[[], Iterable[T]], move: Callable[[T], object], total: int, close: Callable[[], None] | None
     ) -> None:
         """Move the batches of `read`, until a pass over them finds no new job. Show the progress towards `total`.

@@ -10,7 +10,7 @@ from datetime import UTC, datetime, tzinfo
 from functools import cache, partial
 from importlib import import_module
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, overload
 
 from leveret.celery import _flows, _original, _sending
 from leveret.celery._broker import Broker
@@ -37,8 +37,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Celery", "shared_task"]
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 shared: list[tuple[Callable[..., Any], dict[str, Any]]] = []
 """The functions that are tasks of all apps, each with its options."""
@@ -207,7 +205,7 @@ class Celery(Refusing):
         return f"{self.main if module == '__main__' and self.main else module}.{name}"
 
     @overload
-    def task(self, function: Callable[P, R], /) -> TaskOf[P, R]: ...
+    def task[**P, R](self, function: Callable[P, R], /) -> TaskOf[P, R]: ...
     @overload
     def task(self, /, *, base: Any, **options: Any) -> Callable[[Callable[..., Any]], Any]: ...
     @overload
@@ -414,7 +412,7 @@ class Celery(Refusing):
 
 
 @overload
-def shared_task(function: Callable[P, R], /) -> TaskOf[P, R]: ...
+def shared_task[**P, R](function: Callable[P, R], /) -> TaskOf[P, R]: ...
 @overload
 def shared_task(*, base: Any, **options: Any) -> Callable[[Callable[..., Any]], Any]: ...
 @overload

@@ -439,7 +439,7 @@ def _retrying(task: Any) -> Callable[..., Any]:
     def run(*args: Any, **kwargs: Any) -> Any:
         try:
             return task._orig_run(*args, **kwargs)  # noqa: SLF001 - tests patch it under this name
-        except (Ignore, Retry, *getattr(task, "dont_autoretry_for", ())):
+        except (Ignore, Retry, *getattr(task, "dont_autoretry_for", ())):  # type: ignore[misc]  # classes that the task names
             raise
         except tuple(task.autoretry_for) as error:
             if _original.is_a(error, Ignore):

@@ -1,4 +1,4 @@
-"""These tests need Python 3.15: `scripts/test_python --conda 3.15` runs them. New syntax is in strings, for ruff."""
+"""Tests of `type` statements, deferred annotations and lazy imports. Each makes a module of its own from a string."""
 
 import sys
 import types
