@@ -333,6 +333,7 @@ def _collected():
 @example(Workflow("async", [("wait_for", [("wait_for", ["slow store", "sleep"])])], 3, is_killed=False, is_fixed=False))
 @example(Workflow("own loop", [("job", [("group", ["slow receive"], ["failure", "failure"])])], 2))
 @example(Workflow("own loop", [("gather", [("wait_for", ["step"])], [("job", ["step"])])], 0, is_killed=False))
+@example(Workflow("async", [("watchdog", [("group", ["step"], ["slow step"])])], 0))
 def test_a_workflow_with_timeouts_has_the_effects_of_one_run(workflow):
     with pytest.MonkeyPatch.context() as monkeypatch, leveret.App("memory://") as app:
         ledger = Ledger(workflow, clock := VirtualTime(monkeypatch))

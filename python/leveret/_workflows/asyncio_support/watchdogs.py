@@ -88,8 +88,9 @@ class Watchdogs:
         times, met = self._journal.entries.times, self._run.names.copy()
         if alarm.had_no_time and inside & watched and inside <= times.keys():
             return inside
-        if inside and alarm.around:  # other tasks may run the same code, and come to their steps later
-            return set()
+        unread = inside & watched & self._failures.cancelled_since(alarm.at)  # they have not returned their results
+        if unread or (inside and alarm.around):  # other tasks may run the same code, and come to their steps later
+            return unread
         passed = max((times.get(name, 0) for name in met - later), default=0)
         may_have_left = inside & watched and inside <= times.keys()  # then any later step shows that it has
         return {name for name in ({*times} if may_have_left else watched) - met if times[name] >= passed}

@@ -167,6 +167,11 @@ class Failures:
         """The names with a failure of an earlier run that this run has not raised yet."""
         return set(self._earlier)
 
+    def cancelled_since(self, at: int) -> set[str]:
+        """Return the names of the calls that were cancelled after a tick, unless an earlier run has stored that too."""
+        failures = self._by_name.copy().items()
+        return {name for name, each in failures if each.is_cancelled and each.tick > at and name not in self._earlier}
+
     # Before a call
 
     def release(self, name: str) -> bool:
