@@ -11,7 +11,7 @@ _TIME = re.compile(
     (?:
         (?:[T_]|,?\s+) (?P<hour>\d\d|\d(?!\d))
         (?: (?P<colon>[:.]?) (?P<minute>\d\d) (?: (?P=colon) (?P<second>\d\d) (?:[.,](?P<fraction>\d+))? )? )?
-        (?: \s* (?P<half>[AP])M\b )?
+        (?: \s* (?P<half>[AP])M (?=Z?\b) )?
         (?: \s* (?: (?P<utc>Z) | (?:UTC|GMT)? (?P<sign>[-+]) (?P<hours>\d\d|\d(?!\d)) (?::?(?P<minutes>[0-5]\d))? ) )?
     )?
     (?: (?:\s+|\s*\[) (?P<zone>[A-Z][-+/\w]*) \]? )?
@@ -65,7 +65,7 @@ def _in_zone(local: datetime, name: str, text: str) -> datetime:
     """Return a time in a named zone. An offset that it has already must be that of the zone."""
     try:
         zone = UTC if name.upper() in {"UTC", "GMT", "Z"} else ZoneInfo(name)
-    except (ValueError, OSError, KeyError):
+    except ValueError, OSError, KeyError:
         raise ValueError(
             f'{text!r} is not a time: this machine knows no time zone "{name}"; use a name like Europe/Berlin, or an '
             "offset like +02:00"

@@ -7,7 +7,7 @@ from decimal import Decimal
 from zoneinfo import ZoneInfo
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from leveret._base.config import KEYS, bytes_of
 from leveret._base.durations import seconds_of
@@ -124,6 +124,7 @@ def test_a_setting_is_read_alike_from_a_variable_and_from_the_project(name, type
     ),
     END,
 )
+@example(datetime(2027, 1, 1), "%Y-%m-%dT", "%-I%p", ("Z", 0), "")  # noqa: DTZ001 - as above
 def test_a_time_is_read_as_it_was_written(moment, day, clock, zone, end) -> None:
     left_out = {
         name: 0 for name, sign in (("minute", "%M"), ("second", "%S"), ("microsecond", "%f")) if sign not in clock
