@@ -96,3 +96,9 @@ def batches() -> None:
     assert_type(store.send(1), leveret.Job[None])
     assert_type(lengths.send_many([("a",)]), leveret.Jobs[int])
     assert_type(leveret.current_job().call("child", lengths.args("a")), int)
+
+
+def wider_results() -> tuple[leveret.Job[object], leveret.Jobs[object], leveret.Task[[int, int], object]]:
+    """Jobs and tasks also serve where a wider type of results is wanted."""
+    job, jobs = add.send(1, 2), add.send_many([(1, 2)])
+    return job, jobs, add

@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, 
 from contextlib import aclosing
 from itertools import accumulate
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar, cast, overload
 
 from leveret._base.blocking import refuse_in_loop
 from leveret._base.durations import seconds
@@ -358,7 +358,11 @@ class Ended[R](NamedTuple):
     """None if the job succeeded and its result has the return type of the task's signature."""
 
 
-class Jobs[C](Sequence[Job[C]]):
+C = TypeVar("C", covariant=True)  # noqa: PLC0105 - the name says what it is elsewhere
+"""Type checkers would infer that `Jobs` is invariant, because a slice is a list."""
+
+
+class Jobs(Sequence[Job[C]]):
     """The jobs of one `send_many`, in the order sent.
 
     It stores an id and a count for each message, not for each job. Jobs with ordering keys take eight bytes each.
