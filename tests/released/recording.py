@@ -25,7 +25,7 @@ from pathlib import Path
 
 import pika
 from pika import frame, spec
-from pika.data import long
+from pika.data import LongLong
 from support.rabbitmq_node import RabbitNode
 
 CALLS = {
@@ -43,7 +43,7 @@ REPEATED = re.compile(r"((.)\2{999,})")
 def typed(fields):
     """Return the fields of a method or the properties of a message, with the types that their tables had."""
     return {
-        name: {key: long(each) if type(each) is int else each for key, each in value.items()}
+        name: {key: LongLong(each) if type(each) is int else each for key, each in value.items()}
         if isinstance(value, dict)
         else value
         for name, value in fields.items()

@@ -6,6 +6,7 @@ import json
 import re
 import subprocess
 import sys
+import urllib.error
 import urllib.parse
 import urllib.request
 from contextlib import contextmanager
@@ -55,8 +56,12 @@ scrape_configs:
 def _get(port: int, path: str, accept: str = "") -> tuple[str, str]:
     """Return the content type and the body."""
     request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", headers={"Accept": accept})
-    with urllib.request.urlopen(request, timeout=PATIENCE) as answer:  # noqa: S310 - http
-        return answer.headers["Content-Type"], answer.read().decode()
+    try:
+        with urllib.request.urlopen(request, timeout=PATIENCE) as answer:  # noqa: S310 - http
+            return answer.headers["Content-Type"], answer.read().decode()
+    except urllib.error.HTTPError as error:
+        error.close()
+        raise
 
 
 def _values(text: str, read: Callable[[str], Iterable[Any]] = read_text) -> dict[str, dict[tuple[str, ...], float]]:

@@ -120,6 +120,7 @@ def test_names_parameters_commands_and_options_are_there(release) -> None:
     offered = {**api.of_python(), **api.of_commands()}
     known = json.loads((RELEASED / release / "api.json").read_text())
     missing = [name for name in known if name not in offered]
+    known.pop("leveret.celery.signals.NamedTuple", None)  # an import of Python's own, whose parameters Python changes
     changed = {name: api.broken(was, offered[name]) for name, was in known.items() if name in offered}
     assert (missing, {name: why for name, why in changed.items() if why}) == ([], {})
 

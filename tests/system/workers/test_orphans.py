@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import ctypes
 import os
 import select
 import signal
 import subprocess
-from contextlib import suppress
 
 import pytest
 from support.processes import LEVERET, PATIENCE, until
 
 pytestmark = pytest.mark.more
+PIDFD_OPEN = 434
+"""The number of that system call. The Python of conda-forge has no `os.pidfd_open`."""
 
 APP = """
 import ctypes, os, sys
@@ -56,11 +58,13 @@ def test_a_process_that_hangs_ends_with_its_worker(tmp_path, words, code, end) -
     with subprocess.Popen([LEVERET, *words.split()], cwd=tmp_path) as worker:
         try:
             until(lambda: hangs.exists() and hangs.read_text().endswith("\n"), "the process hangs")
-            process = os.pidfd_open(int(hangs.read_text()))
+            pid = int(hangs.read_text())
+            process = ctypes.CDLL(None).syscall(PIDFD_OPEN, pid, 0)
+            assert process >= 0
         finally:
             worker.send_signal(end)
     has_ended = select.select([process], [], [], PATIENCE)[0]
-    with suppress(ProcessLookupError):
-        signal.pidfd_send_signal(process, signal.SIGKILL)
+    if not has_ended:
+        os.kill(pid, signal.SIGKILL)
     os.close(process)
     assert has_ended
