@@ -20,6 +20,7 @@ from support.processes import LEVERET, PATIENCE, Worker, until
 UWSGI = "uwsgi --master --need-app --http-socket fd://{fd} --virtualenv {venv} --module shop:wsgi --max-requests 3"
 UWSGI += " --min-worker-lifetime 0 --hook-master-start 'unix_signal:15 gracefully_kill_them_all'"
 UWSGI += " --forkbomb-delay 0"  # after a SIGTERM during that delay, uWSGI starts a process that it never stops
+UWSGI += " --hook-accepting print:accepting"
 GUNICORN = "gunicorn shop:wsgi --bind fd://{fd} --max-requests 3 --timeout 0 --no-control-socket"
 SERVERS = {
     "uwsgi": UWSGI,
@@ -64,6 +65,11 @@ def test_each_job_of_a_site_runs_once_and_each_process_ends_cleanly(name, broker
         assert server.poll() is None
         return len(set(senders)) >= 4
 
+    def all_accept():
+        """A process of uWSGI that still loads the site misses the stop, also without Leveret."""
+        lines = log.read_text()
+        return len(re.findall("^accepting$", lines, re.MULTILINE)) == 2 + lines.count("is done. Seeya!")
+
     with Worker("shop:app", cwd=tmp_path):
         with socket.create_server(("127.0.0.1", 0)) as listener, log.open("w") as file:
             port, fd = listener.getsockname()[1], listener.fileno()
@@ -75,6 +81,8 @@ def test_each_job_of_a_site_runs_once_and_each_process_ends_cleanly(name, broker
         try:
             until(serves_with_four_processes, "two processes were replaced")
             until(lambda: sum(["exit", each] in noted() for each in set(senders)) >= 2, "both sent while they exited")
+            if name.startswith("uwsgi"):
+                until(all_accept, "each replaced process has a successor that accepts requests")
             server.terminate()
             assert server.wait(PATIENCE) == 0
         finally:
