@@ -173,6 +173,37 @@ def test_a_signal_handler_runs_during_a_slow_send_which_keeps_its_connection(sit
     assert uses(site)[-1] == sent_before + 2 + fails
 
 
+@pytest.mark.parametrize(
+    ("function", "options"),
+    [
+        ("v1_has_queue", {"queue": "other"}),
+        ("v1_orders_keys", {"queue": "jobs", "ordered": "strict", "key": "customer"}),
+        ("v1_set_facts", {"queue": "jobs", "priority": "high"}),
+    ],
+)
+def test_a_signal_handler_runs_while_a_new_connection_makes_a_look_up_for_a_send(site, function, options):
+    def interrupt():
+        until(lambda: site.count("pg_locks WHERE relation = 'uses'::regclass AND NOT granted"), "the look-up waits")
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGURG)
+
+    other = site.app.task(name="other", **options)(lambda customer: customer)
+    other.send(1)
+    site.sql("SELECT pg_terminate_backend(max(pid), 60000) FROM uses")
+    send(site, range(3))
+    [(source,)] = site.sql("SELECT pg_get_functiondef(%s::regproc)", function)
+    site.sql(source.replace("BEGIN", "BEGIN SET LOCAL lock_timeout = 0; LOCK uses;", 1))
+    holder = site.connect()
+    holder.execute("LOCK uses")
+    usual = signal.signal(signal.SIGURG, lambda *_: holder.close())
+    try:
+        with ThreadPoolExecutor() as pool:
+            pool.submit(interrupt)
+            other.send(2)
+    finally:
+        signal.signal(signal.SIGURG, usual)
+    assert site.sql("SELECT count(DISTINCT pid), count(*) FROM uses") == [(2, 5)]
+
+
 def test_only_a_caller_who_waits_tells_the_workers(site):
     def next_text():
         return [each.payload for each in listener.notifies(timeout=PATIENCE, stop_after=1)]

@@ -180,7 +180,7 @@ std::optional<rows> session::call_newer(const char* function, const std::vector<
 }
 
 bool session::has_queue(const std::string& name) {
-  if (queues_.count(name) != 0) return true;
+  if (has_found_queue(name)) return true;
   if (!is_word(name) || !call("v1_has_queue", {word{name}}).first().flag(0)) return false;
   queues_.insert(name);
   return true;
@@ -195,7 +195,7 @@ maybe_failure session::lacks_keys(const std::string& doing) {
 }
 
 void session::declare(const std::string& name) {
-  if (queues_.count(name) == 0) declare_again(name);
+  if (!has_found_queue(name)) declare_again(name);
 }
 
 void session::declare_again(const std::string& name) {

@@ -54,6 +54,7 @@ class session {
   [[nodiscard]] bool keeps_alive() const noexcept { return owner_ != 0; }
   /// Asks the server only until it has found the queue, because queues are never removed.
   [[nodiscard]] bool has_queue(const std::string& name);
+  [[nodiscard]] bool has_found_queue(const std::string& name) const { return queues_.count(name) != 0; }
   void declare(const std::string& name);
   /// Asks the server in any case, and so notices a schema that was created again.
   void declare_again(const std::string& name);
@@ -61,6 +62,7 @@ class session {
   [[nodiscard]] bool counts_costs() { return counts_costs_ = counts_costs_ || call_newer("v1_counts_costs", {}); }
   /// The same for strict order, numbers of keys, and priorities at limits. Null if it has them.
   [[nodiscard]] maybe_failure lacks_keys(const std::string& doing);
+  [[nodiscard]] bool has_found_keys() const noexcept { return orders_keys_; }
   /// Throws connection_lost if `server` is out of date. A pooler keeps the connection while its server changes.
   void check_server();
   /// Asks for notifications of new messages. None come through a pooler.

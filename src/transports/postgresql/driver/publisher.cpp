@@ -86,6 +86,8 @@ void publisher::choose() {
 void publisher::work(session& db) {
   if (open_.empty()) choose();
   if (token_ == 0) {
+    // A sender's thread could not leave those to handle a signal. The driver's thread finds the calls open.
+    if (driver_.is_lent() && needs_look_up(db)) return;
     try {
       send(db);
     } catch (const sql_error& e) {
@@ -100,6 +102,16 @@ void publisher::work(session& db) {
   } catch (const sql_error&) {
     retry_at_ = driver_.now() + kRetryPublish;  // the statement still runs, or the receipt will show its failure
   }
+}
+
+bool publisher::needs_look_up(const session& db) const {
+  const auto is_new = [&](const message& m) {
+    const auto announced = announced_in_.find(m.queue);
+    return !db.has_found_queue(m.queue) || (!db.has_found_keys() && asks_for_turn(m)) ||
+           (announced != announced_in_.end() && announced->second != db.id());
+  };
+  return std::any_of(open_.begin(), open_.end(),
+                     [&](const call_ptr& c) { return std::any_of(c->messages.begin(), c->messages.end(), is_new); });
 }
 
 void publisher::send(session& db) {

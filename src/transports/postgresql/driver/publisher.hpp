@@ -41,6 +41,8 @@ class publisher final : public activity {
   using call_ptr = std::shared_ptr<call>;
 
   void choose();
+  /// Whether `send` must run other statements before its own, as on a new connection.
+  [[nodiscard]] bool needs_look_up(const session& db) const;
   void send(session& db);
   void announce_again(session& db, const std::string& queue);
   void on_stored(std::string_view holders);
