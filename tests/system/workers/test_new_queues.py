@@ -115,6 +115,22 @@ def test_queues_are_created_while_the_count_of_creations_is_silent(node, url, tm
     assert Broker(url, "mail", tmp_path).stats()["ready"] == 1
 
 
+@pytest.mark.nightly("waits for half a minute")
+def test_a_worker_waits_for_a_new_queue_while_the_count_of_creations_is_silent(node, url):
+    vhost = url.rpartition("/")[2]
+    run_a_job(url, "mail")
+    with pika.BlockingConnection(pika.URLParameters(url)) as operator:
+        operator.channel().queue_delete("mail")
+    with working(url, "video"), ThreadPoolExecutor() as pool, silent_queue(node, url, CREATING):
+        with suspended(node, "ra_server_sup_sup"):
+            first = pool.submit(run_a_job, url, "mail")
+            until(lambda: '"mail"' in node.ctl("eval", f'rabbit_amqqueue:list_names(<<"{vhost}">>)'), "it is shown")
+            second = pool.submit(run_a_job, url, "mail")
+            with pytest.raises(TimeoutError):
+                second.result(timeout=15)
+        assert (first.result(), second.result()) == (42, 42)
+
+
 @pytest.mark.nightly("waits for fifteen seconds")
 def test_dead_jobs_are_listed_while_their_lock_is_silent(node, url, tmp_path):
     with working(url, "mail"), leveret.App(url) as sender, pytest.raises(leveret.JobDead):

@@ -3,11 +3,12 @@
 // and jobs of other queues run again.
 //
 // So a channel consumes the empty queue kCreating while it creates a queue, and programs wait until that has no
-// consumer. If the broker refuses kCreating, they go on without it. They also do if it does not answer: each
-// declaration of a classic queue hangs for as long as its server is silent.
+// consumer. If the broker refuses kCreating, they go on without it.
 //
-// If a creation takes longer than kCreationPatience, senders go on. Readers declare their queue again, until no queue
-// is being created, or theirs has a message or a consumer. They miss nothing, because it is empty meanwhile.
+// A creation may take longer than kCreationPatience, or kCreating may not answer: each declaration of a classic queue
+// hangs for as long as its server is silent. Then programs create their queues and send anyway. Readers declare their
+// queue again, until the broker says that no queue is being created, or theirs has a message or a consumer. They miss
+// nothing, because it is empty meanwhile.
 #include <algorithm>
 #include <utility>
 
@@ -24,19 +25,19 @@ constexpr std::chrono::seconds kCreationPatience{5};
 
 struct creation_wait {
   std::function<void(bool)> then;
-  bool is_creating = false;  ///< the broker's last answer
+  bool may_be_creating = true;  ///< until the broker answers otherwise
 
   // The timer outlasts the operation, and must not keep what `then` refers to.
   void end(operation& op) {
     op.finish();
-    std::exchange(then, nullptr)(!is_creating);
+    std::exchange(then, nullptr)(!may_be_creating);
   }
 };
 
 void look_for_creations(operation& op, std::chrono::milliseconds pause, const std::shared_ptr<creation_wait>& wait) {
   op.declare(declaration::lock(kCreating), [&op, pause, wait](const call_result& r) {
-    wait->is_creating = counts_of(r).consumers != 0;
-    if (!wait->is_creating) return wait->end(op);
+    wait->may_be_creating = counts_of(r).consumers != 0;
+    if (!wait->may_be_creating) return wait->end(op);
     op.later(pause, [pause, wait](operation& same) {
       look_for_creations(same, std::min(2 * pause, kLongestCreationPause), wait);
     });

@@ -50,7 +50,7 @@ class operation final : public std::enable_shared_from_this<operation> {
   /// called twice. See new_queues.cpp.
   void create(const std::function<void(step)>& declare_new, const step& then);
   /// Waits some seconds for the queues that programs are creating. Then ends the operation, and calls `then`, with
-  /// false if one of them does not run yet.
+  /// false if one of them may not run yet.
   void finish_after_creations(std::function<void(bool can_be_read)> then);
   void ack(std::uint64_t tag, bool multiple) {
     if (!ended_ && channel_) channel_->ack(tag, multiple);

@@ -10,7 +10,8 @@ namespace {
 
 constexpr const char* kMarkHeader = "x-leveret-mark";
 constexpr const char* kStillCreating =
-    "RabbitMQ is still creating a queue; check its load, and that no other program consumes leveret.creating";
+    "RabbitMQ may still be creating a queue; check its load, that all its servers answer, and that no other program "
+    "consumes leveret.creating";
 constexpr std::uint16_t kStreamPrefetch = 500;
 constexpr std::uint16_t kWholeChunk = 65'535;  // the broker stores messages in chunks of at most this many
 constexpr std::int64_t kFirstBack = 256;
