@@ -208,15 +208,19 @@ def test_a_job_stays_if_the_stopped_workers_of_a_virtual_host_have_not_read_its_
 
 
 @pytest.mark.parametrize(
-    ("old", "new"),
+    ("old", "new", "ignores_results"),
     [
-        ("redis", "sqlite"),
-        pytest.param("rabbitmq", "postgresql", marks=NIGHT),
-        pytest.param("redis", "rabbitmq+sqlite", marks=NIGHT),
+        ("redis", "sqlite", True),
+        pytest.param("redis", "sqlite", False, marks=NIGHT),
+        pytest.param("rabbitmq", "postgresql", True, marks=NIGHT),
+        pytest.param("rabbitmq", "postgresql", False, marks=NIGHT),
+        pytest.param("redis", "rabbitmq+sqlite", True, marks=NIGHT),
+        pytest.param("redis", "rabbitmq+sqlite", False, marks=NIGHT),
     ],
 )
-def test_jobs_that_have_finished_since_a_kill_do_not_move_again(site_on, old, new):
+def test_jobs_that_have_finished_since_a_kill_do_not_move_again(site_on, old, new, ignores_results):
     site = site_on(old, new)
+    site.add("old", f"app.conf.task_ignore_result = {ignores_results}")
     site.python(
         "old",
         """
@@ -230,6 +234,50 @@ add.apply_async([None], task_id="fails")
     site.python("old", "add.apply_async([1], task_id='again')")
     assert counts(site.migrate()) == (5, 0, 0)
     assert run_by_leveret(site, 6) == ["again", *jobs]
+
+
+@NIGHT
+@pytest.mark.parametrize(("old", "new"), [("redis", "postgresql"), ("rabbitmq", "rabbitmq+redis")])
+def test_each_job_runs_once_if_the_command_is_killed_again_and_again_beside_a_worker(site_on, old, new):
+    site = site_on(old, new)
+    site.add("old", "app.conf.task_ignore_result = True")
+    jobs = site.python("old", "for _ in range(800): print(add.delay(1).id)").split()
+    with site.running("cd new && leveret celery -A shop worker -P threads -c 1"):
+        for point in ("'_job', 100", "'_job', 50", "'move', 2", "'_count', 300"):
+            kill(site, f"forward.Forward, {point}")
+        site.migrate()
+        assert run_to_the_end(site, "new", 800) == sorted(jobs)
+
+
+@NIGHT
+def test_a_job_moves_after_a_kill_although_an_earlier_one_with_its_id_and_arguments_has_run(site_on):
+    site = site_on("redis", "sqlite")
+    site.python("new", "add.apply_async([1], task_id='report')")
+    assert run_by_leveret(site, 1) == ["report"]
+    site.python("old", "add.apply_async([1], task_id='report')")
+    kill(site, "forward.Forward, '_job'")
+    assert counts(site.migrate()) == (1, 0, 0)
+    assert run_by_leveret(site, 2) == ["report", "report"]
+
+
+LATER_RUN = """
+from leveret.celery._migrate import open_batches
+clock = open_batches.wall_clock
+open_batches.wall_clock = lambda: clock() + int(os.environ.get("HOURS", 0)) * 3_600_000
+"""
+
+
+@NIGHT
+@pytest.mark.parametrize(("hours", "runs"), [(7 * 24 - 1, 1), (7 * 24, 2)])
+def test_the_jobs_of_a_killed_run_are_known_for_seven_days(site_on, hours, runs):
+    site = site_on("redis", "sqlite")
+    site.add("new", LATER_RUN)
+    jobs = send(site, "old", 1, "ignore_result=True")
+    kill(site, "forward.Forward, 'move'")
+    assert run_by_leveret(site, 1) == jobs
+    site.environment["HOURS"] = str(hours)
+    assert counts(site.migrate()) == (1, 0, 0)
+    assert run_by_leveret(site, runs) == jobs * runs
 
 
 STALLS = """

@@ -17,6 +17,7 @@ from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
 from leveret.celery import _flows
 from leveret.celery._migrate.formats import DECODED, FORMATS
+from leveret.celery._moved_jobs import MOVED_FROM, has_begun, marker_of
 from leveret.celery._packing import queues
 from leveret.celery._sending import HEADER, Prepared, call_of, translated
 from leveret.celery._state import stored_id
@@ -27,6 +28,7 @@ from leveret.errors import Unsupported
 if TYPE_CHECKING:
     from leveret._options.settings import OneSend
     from leveret.celery._migrate.brokers import Waiting
+    from leveret.celery._migrate.open_batches import OpenBatches
     from leveret.celery._migrate.report import Report
 
 _AS_OPTIONS = ("group_index", "ignore_result", "parent_id", "retries", "root_id")
@@ -37,10 +39,9 @@ _NOT_OF_APP = re.compile(
 )
 """The headers of Celery, of RabbitMQ and of this command."""
 _UUID = re.compile(r"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}")
-_MOVED_FROM = "moved_from"
-"""The field of a job's header with the fingerprint of its message."""
 _EXPIRED = {"countdown": 1, "expires": 0}
 """The options of a job that ends as REVOKED without running. The delay outlasts the shortest expiry."""
+_ID_TAKEN = "another job has its id or key; migrate again when that has finished"
 _IN_CHORD = "it is part of a chord that has begun, which only Celery can finish; let a Celery worker run it"
 
 
@@ -103,9 +104,11 @@ def _has_passed(moment: Any) -> bool:
 class Forward:
     """Stores Celery's messages at the broker of an app."""
 
-    def __init__(self, app: Any, report: Report, revoked: set[str], *, moves_held: bool) -> None:
+    def __init__(
+        self, app: Any, report: Report, revoked: set[str], batches: OpenBatches | None, *, moves_held: bool
+    ) -> None:
         """`moves_held`: no worker of Celery can be running the jobs that it has taken."""
-        self._moves_held = moves_held
+        self._batches, self._moves_held = batches, moves_held
         self._app, self._report, self._revoked = app, report, revoked
         self._client = connection_of(app.leveret).client()
         self._answers = _core.SentQueue()
@@ -181,7 +184,7 @@ class Forward:
         own = job["options"]["headers"][HEADER]
         own |= {name: str(fields[name]) for name in ("eta", "expires") if fields.get(name)}
         own |= {"id": job_id} if stored_id(job_id) != job_id else {}
-        own[_MOVED_FROM] = _fingerprint(each.message)
+        own[MOVED_FROM] = _fingerprint(each.message)
         if is_alone := not any(map(following.get, ("callbacks", "errbacks", "chain"))):
             call: Any = call_of(app, job)
             sender = call.sender
@@ -223,7 +226,7 @@ class Forward:
         self._revoked |= {given[stored] for stored in self._app.broker.cancelled([*given])}
 
     def _moved_before(self, batch: list[Waiting], ids: dict[int, str]) -> set[int]:
-        """Return the places of the messages that a killed run has stored. A finished job no longer holds its id."""
+        """Return the places of the messages whose jobs have a record. Only that shows a job that had no attempt."""
         stored = {place: stored_id(job) for place, job in ids.items() if _may_have_been_read(batch[place].message)}
         if not (stored and self._client.abilities().keeps_results):
             return set()
@@ -233,13 +236,30 @@ class Forward:
             for (place, job), state in zip(stored.items(), states, strict=True)
             if state not in {"unknown", "cancelled"}  # one that has gone back is cancelled
             and (info := self._app.leveret.find_job(job))
-            and info.headers.get(HEADER, {}).get(_MOVED_FROM) == _fingerprint(batch[place].message)
+            and info.headers.get(HEADER, {}).get(MOVED_FROM) == _fingerprint(batch[place].message)
         }
+
+    def _open(self, batch: list[Waiting], ids: dict[int, str]) -> dict[int, str]:
+        """Store that a batch is moving. Return the markers of its jobs that a killed run may have sent, by place."""
+        if self._batches is None or not ids:
+            return {}
+        markers = {place: marker_of(job, _fingerprint(batch[place].message)) for place, job in ids.items()}
+        self._batches.begin([*markers.values()])
+        return {place: marker for place, marker in markers.items() if marker in self._batches.of_earlier_runs}
+
+    def _was_sent(self, job: _Job, marker: str) -> bool:
+        """Tell whether a killed run has stored a job. Raises ValueError if that shows only when it begins."""
+        is_held = self._client.is_id_held(job.send.envelope.chosen_id)  # first, because the job may finish meanwhile
+        if (is_held and self._is_there(job)) or has_begun(self._client, marker):
+            return True
+        if is_held and job.id not in self._revoked:
+            raise ValueError(_ID_TAKEN)
+        return False
 
     def move(self, batch: list[Waiting]) -> None:
         """Store the jobs of messages, and mark those as done. Raises if the broker fails."""
         self._add_revoked(ids := _ids(batch))
-        moved = self._moved_before(batch, ids)
+        moved, doubtful = self._moved_before(batch, ids), self._open(batch, ids)
         sent: dict[int, _Job] = {}
         for place, each in enumerate(batch):
             try:
@@ -247,7 +267,7 @@ class Forward:
                 if self._report.dry_run:
                     job.send.line()
                     self._count(each, job)
-                elif place in moved:
+                elif place in moved or (place in doubtful and self._was_sent(job, doubtful[place])):
                     each.is_done = True
                     self._count(each, job)
                 else:
@@ -264,7 +284,7 @@ class Forward:
                 if isinstance(refused, _flows.PASSING):
                     raise refused
                 if refused is not None or (line < 0 and job.id not in self._revoked and not self._is_there(job)):
-                    self._stays(each, refused or "another job has its id or key; migrate again when that has finished")
+                    self._stays(each, refused or _ID_TAKEN)
                 else:
                     each.is_done = True
                     self._count(each, job)

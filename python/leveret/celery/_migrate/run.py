@@ -23,6 +23,7 @@ from leveret.celery._migrate.back import Back
 from leveret.celery._migrate.brokers import Waiting, connected, is_rabbitmq, shown_url
 from leveret.celery._migrate.celery_workers import has_had_workers, running_workers
 from leveret.celery._migrate.forward import Forward
+from leveret.celery._migrate.open_batches import OpenBatches
 from leveret.celery._migrate.origins import remember_origin
 from leveret.celery._migrate.own_broker import own_broker
 from leveret.celery._migrate.queue_facts import state_of
@@ -118,7 +119,7 @@ class _ToLeveret:
         self._check_stopped(source.workers())
         if source.queues and not report.dry_run:
             remember_origin(connection_of(self.app.leveret).client(), celery)
-        self._move(source.batches, source.total(), source.close)
+        self._move(celery, source.batches, source.total(), source.close)
         if not (self.only or source.queues or report.filled_queues()):  # delayed jobs may precede their queue
             report.doubt("Celery has none of the app's queues in this virtual host; check its URL")
         if not self.workers_exited and has_had_workers(celery, conf):
@@ -138,7 +139,7 @@ class _ToLeveret:
                 source.remember_lists()
                 if source.keys.declared():
                     remember_origin(connection_of(self.app.leveret).client(), celery)
-            self._move(partial(source.batches, dry_run=report.dry_run), source.total())
+            self._move(celery, partial(source.batches, dry_run=report.dry_run), source.total())
         if not report.seen_queues():
             report.doubt(*source.keys.doubts())
         self._note_unknown({*source.keys.declared(), *report.seen_queues()})
@@ -157,14 +158,23 @@ class _ToLeveret:
         self.workers_exited |= bool(running)  # a dry run on a live site predicts the run after their exit
 
     def _move(
-        self, read: Callable[[], Iterable[list[Waiting]]], total: int, close: Callable[[], None] | None = None
+        self,
+        celery: Any,
+        read: Callable[[], Iterable[list[Waiting]]],
+        total: int,
+        close: Callable[[], None] | None = None,
     ) -> None:
-        forward = Forward(self.app, self.report, self.revoked, moves_held=self.workers_exited)
+        client = connection_of(self.app.leveret).client()
         wanted = set(self.queues) if self.only else None
         try:
+            has_markers = client.abilities().keeps_results and not self.report.dry_run
+            batches = OpenBatches(client, celery) if has_markers else None
+            forward = Forward(self.app, self.report, self.revoked, batches, moves_held=self.workers_exited)
             self.report.move_all(
                 read, lambda batch: forward.move([it for it in batch if it.may_be_in(wanted)]), total, close
             )
+            if batches:
+                batches.end()
         except PASSING as error:
             cause = str(error).partition(";")[0]
             raise BrokerUnavailable(f"{cause}; no job is lost; check DESTINATION, and run the command again") from error
