@@ -88,11 +88,12 @@ def _of_task(task: asyncio.Task[Any], seen: set[object]) -> list[FrameType]:
 
 
 def _awaited_by(task: asyncio.Task[Any], innermost: FrameType) -> list[Any]:
-    """Return the futures for which a task waits. asyncio has no public way to ask that before Python 3.14."""
+    """Return the futures for which a task waits.
+
+    asyncio's call graph cannot tell that: it shows a task group's children as awaited while their parent still works.
+    """
     import asyncio
 
-    if innermost.f_code is asyncio.wait_for.__code__:
-        return [innermost.f_locals.get("fut")]
     if innermost.f_globals is asyncio.TaskGroup.__aexit__.__globals__:  # the function that waits differs by version
         return list(getattr(innermost.f_locals.get("self"), "_tasks", ()))
     future = getattr(task, "_fut_waiter", None)

@@ -13,7 +13,7 @@ from leveret._workflows.waiting import final
 __all__ = ["EXPIRING", "check_internals", "gatherer_of", "gathers_of", "is_in_race", "timers_of"]
 
 EXPIRING = ("_on_timeout", "_release_waiter")
-"""The callbacks of `asyncio.timeout`, and of `asyncio.wait_for` in Python 3.11."""
+"""The callbacks of `asyncio.timeout`, and of the timeout of `asyncio.wait`."""
 
 
 def _callbacks(task: object) -> list[Any]:
