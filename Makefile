@@ -105,7 +105,7 @@ test-brokers: ## run the broker and cluster tests against the other Debian relea
 	@$(PYTHON) scripts/test_brokers $(STAGES)
 
 test-postgresql: ## run the tests of PostgreSQL with version 14 and the newest (needs micromamba or conda)
-	@$(PYTHON) scripts/setup --test
+	@$(PYTHON) scripts/setup --more
 	@scripts/test_postgresql $(ARGS)
 
 test-hosts: ## test the package, web servers and frozen time with the newest Python of conda-forge (needs micromamba or conda)
