@@ -2,6 +2,7 @@
 
 #include <chrono>
 
+#include "message/crashes.hpp"
 #include "transports/rabbitmq/consuming/subscription.hpp"
 
 namespace leveret::core::rabbitmq {
@@ -52,7 +53,9 @@ void consumer_channel::begin(std::uint32_t prefetch, std::function<void()> confi
 void consumer_channel::on_deliver(incoming&& message) {
   acks_.delivered();
   ++is_.arrivals;
-  if (!is_.leaving) return sub_->arrived(shared_from_this(), std::move(message));
+  if (!is_.leaving || (stops_idle() && starts_once(message.props.headers))) {
+    return sub_->arrived(shared_from_this(), std::move(message));
+  }
   unseen_ = std::move(message);  // the broker returns it when the channel closes
 }
 
@@ -182,7 +185,26 @@ void consumer_channel::end_cancel() {
 void consumer_channel::leave(stopped then) {
   is_.leaving = true;
   left_.push_back(std::move(then));
-  if (sub_->state().stopping && !sub_->has_out()) end_leaving(true);
+  if (!stops_idle()) return;
+  acks_.flush();
+  close_when_quiet(reactor::clock::now() + kQuietAtMost);
+}
+
+bool consumer_channel::stops_idle() const { return !left_.empty() && sub_->state().stopping && !sub_->has_out(); }
+
+// If the consumer stayed, the broker would go on sending the queue's next message to it, and to no other.
+void consumer_channel::close_when_quiet(reactor::clock::time_point until) {
+  if (!stops_idle()) return;
+  if (is_full() || is_.cancelling || !is_.consuming || !wire_->open()) return end_leaving(true);
+  context_.io.after(kQuietRound, [this, keep = shared_from_this(), before = is_.arrivals, until] {
+    count([this, keep, before, until](const call_result& r, const queue_counts& counts) {
+      if (!stops_idle()) return;
+      if (!r.done()) return end_leaving(true);
+      const bool may_have_turn = is_.arrivals > 0 || counts.consumers == 1;
+      const bool expects_message = counts.messages > 0 && may_have_turn && reactor::clock::now() < until;
+      expects_message || is_.arrivals != before ? close_when_quiet(until) : sub_->lose(keep, 0, {});
+    });
+  });
 }
 
 void consumer_channel::end_leaving(bool as_meant) {
@@ -190,6 +212,7 @@ void consumer_channel::end_leaving(bool as_meant) {
 }
 
 void consumer_channel::come_back(std::shared_ptr<subscription> to) {
+  end_leaving(true);
   sub_ = std::move(to);
   is_.leaving = false;
   if (released_ != 0) acks_.requeue(std::exchange(released_, 0));
