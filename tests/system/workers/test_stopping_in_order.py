@@ -9,6 +9,7 @@ import leveret
 import pytest
 from support.processes import PATIENCE, Worker, until
 from support.proxy import ProxyProcess
+from support.redis_server import RedisServer
 
 pytestmark = pytest.mark.long("starts workers and a proxy")
 
@@ -17,7 +18,9 @@ import os, pathlib, time, leveret
 app = leveret.App()
 
 @app.task(name="pay", ordered=True, key="account", max_crashes=1, max_retries=0)
-def pay(account):
+def pay(account, number=0):
+    with open("paid", "a") as paid:
+        paid.write(f"{number} ")
     return os.environ["NAME"]
 
 @app.task(name="slow")
@@ -28,11 +31,15 @@ def slow():
 
 
 @pytest.fixture
-def site(node, tmp_path):
+def site(request, node, tmp_path):
     """Give the sender's app, its task `pay`, a proxy, and a function that starts a worker."""
     url = node.add_vhost(uuid.uuid4().hex)
     (tmp_path / "tasks.py").write_text(TASKS)
     with ExitStack() as stack:
+        if store := getattr(request, "param", None):
+            url += "?results=" + (
+                stack.enter_context(RedisServer()).url if store == "redis" else f"sqlite:///{tmp_path}/db"
+            )
         app, proxy = stack.enter_context(leveret.App(url)), stack.enter_context(ProxyProcess(node.port))
 
         def start(name, port):
@@ -40,7 +47,9 @@ def site(node, tmp_path):
             words = "tasks:app", "--processes", "1", "--threads", "2", "--unlimited-grace"
             return stack.enter_context(Worker(*words, cwd=tmp_path, environment=environment))
 
-        pay = app.task(name="pay", ordered=True, key="account", max_crashes=1, max_retries=0)(lambda account: account)
+        pay = app.task(name="pay", ordered=True, key="account", max_crashes=1, max_retries=0)(
+            lambda account, number=0: (account, number)
+        )
         yield app, pay, proxy, start
 
 
@@ -56,15 +65,19 @@ def test_another_worker_runs_ordered_payments_while_one_waits_for_its_last_job(s
     assert [job.result(PATIENCE) for job in [pay.send(account) for account in range(20)]] == ["second"] * 20
 
 
-def test_a_payment_that_is_on_its_way_to_a_worker_that_stops_runs_in_another(site, node):
+@pytest.mark.parametrize(
+    ("site", "paid"), [(None, "0 2 1 "), ("redis", "0 1 2 "), ("sql", "0 1 2 ")], indirect=["site"]
+)
+def test_a_payment_that_is_on_its_way_to_a_worker_that_stops_runs_in_another(site, node, tmp_path, paid):
     _, pay, proxy, start = site
     first = start("first", proxy.port)
-    assert pay.send(1).result(PATIENCE) == "first"
+    assert pay.send(2).result(PATIENCE) == "first"  # in another part of the queue, where it may still be unsettled
     proxy.tell("blackhole down")
-    job = pay.send(1)
+    jobs = [pay.send(1, number) for number in (1, 2)]
     first.signal(signal.SIGTERM)
     first.wait_log("stopping")
     proxy.tell("pass")
     first.wait()
     start("second", node.port)
-    assert job.result(PATIENCE) == "second"
+    assert [job.result(PATIENCE) for job in jobs] == ["second"] * 2
+    assert (tmp_path / "paid").read_text() == paid  # without a store, only a new message shows that it has not begun
