@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 import uuid
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -23,6 +24,9 @@ QUICK = "not (long or more or nightly)"
 SLOW_FILE = re.compile(r"^pytestmark = \[?\s*pytest\.mark\.(long|more|nightly)\b", re.MULTILINE)
 
 os.environ["PATH"] = os.pathsep.join([str(ROOT / ".venv/build-tools"), *os.get_exec_path()])  # see scripts/setup
+# A shell starts a background job with SIGINT ignored. The programs to which tests send it would inherit that.
+if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

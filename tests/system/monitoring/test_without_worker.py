@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import urllib.request
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -38,8 +37,7 @@ def test_the_backlog_of_a_queue_is_exported_without_a_worker(broker: Broker) -> 
 @pytest.mark.parametrize("broker", ["sqlite"], indirect=True)
 def test_a_signal_stops_the_exporter_whichever_thread_gets_it(broker: Broker, number: int) -> None:
     words = [LEVERET, "queues", "--url", broker.url, "--serve", f"127.0.0.1:{free_port()}"]
-    heed = partial(signal.signal, number, signal.SIG_DFL)  # a shell's background job inherits an ignored SIGINT
-    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True, preexec_fn=heed) as server:  # noqa: PLW1509 - takes no lock
+    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as server:
         try:
             assert "press Ctrl-C" in server.stdout.readline()
             threads = Path(f"/proc/{server.pid}/task")
