@@ -83,11 +83,11 @@ def seconds_to_wait(app, job, failures):
 
 
 def test_the_backoff_applies_after_a_crash_and_after_a_hard_limit(app):
-    jobs = {name: app.send_task(name, queue="default") for name in ("pair", "function", "limit", "of_celery")}
+    # One job at a time: if another one crashes the process that calls the function, the worker asks again.
     with worker("--preload"):
-        assert 1 < seconds_to_wait(app, jobs["pair"], 1) <= YEAR
+        assert 1 < seconds_to_wait(app, app.send_task("pair", queue="default"), 1) <= YEAR
         for name, failures in ("function", 2), ("limit", 2), ("of_celery", 1):
-            assert HOUR / 2 < seconds_to_wait(app, jobs[name], failures) <= HOUR + 1
+            assert HOUR / 2 < seconds_to_wait(app, app.send_task(name, queue="default"), failures) <= HOUR + 1
     assert sorted(Path("asked").read_text().split()) == ["1", "1", "2", "2"]
 
 
