@@ -146,7 +146,7 @@ def payment(limited, paid, *, pays_inside=True):
     """Return a handler whose first run times out between two steps. Later runs get past that place."""
 
     async def first_bank():
-        await current_job().step_async("quote", int)
+        await current_job().step_async("quote", note, [], "quote")
         await asyncio.sleep(0 if paid else 600)
         if pays_inside:
             await current_job().step_async("first", paid.append, "first")
@@ -209,6 +209,7 @@ def two_banks(limited, paid, slow_runs, parts="lag pay"):
 
 
 async def note(done, what):
+    """A step for use inside a timeout. Leveret warns if a timeout happens to end while a plain function runs."""
     done.append(what)
 
 
@@ -309,7 +310,7 @@ def test_no_step_begins_while_a_repeated_timeout_is_on_its_way_through_tasks(app
     paid = []
 
     async def first_bank(has_fired):
-        await current_job().step_async("quote", int)
+        await current_job().step_async("quote", note, [], "quote")
         await (has_fired if paid else asyncio.Event()).wait()
         await current_job().step_async("pay", note, paid, "first")
 
@@ -643,7 +644,7 @@ def test_a_timeout_is_final_in_a_loop_that_the_handler_has_made(app, limited, fo
     paid = []
 
     async def first_bank():
-        await current_job().step_async("quote", int)
+        await current_job().step_async("quote", note, [], "quote")
         await asyncio.sleep(0 if paid else 600)
         await current_job().step_async("first", paid.append, "first")
 
