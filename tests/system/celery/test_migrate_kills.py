@@ -5,6 +5,7 @@ from urllib.parse import urlsplit
 import amqp
 import pytest
 from support.celery_releases import counts, ran, reasons, with_quorum_queue
+from support.postgresql_schema import query
 from support.processes import until
 
 pytestmark = [pytest.mark.long("starts Celery and many commands"), pytest.mark.each_broker_in_ci]
@@ -258,6 +259,17 @@ def test_a_job_moves_after_a_kill_although_an_earlier_one_with_its_id_and_argume
     kill(site, "forward.Forward, '_job'")
     assert counts(site.migrate()) == (1, 0, 0)
     assert run_by_leveret(site, 2) == ["report", "report"]
+
+
+@NIGHT
+def test_a_moved_job_runs_and_the_worker_warns_if_the_store_refuses_its_marker(site_on):
+    site = site_on("redis", "postgresql")
+    jobs = send(site, "old", 2)
+    site.migrate()
+    query(site.new, "ALTER TABLE leveret.once ADD CHECK (position('celery/begun/' IN key) = 0)")
+    with site.running("cd new && leveret celery -A shop worker -P threads -c 1 > ../log 2>&1"):
+        assert run_to_the_end(site, "new", 2) == jobs
+    assert (site.folder / "log").read_text().count("cannot store that a moved job has begun") == 2
 
 
 LATER_RUN = """
