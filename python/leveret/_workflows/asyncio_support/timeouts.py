@@ -214,9 +214,9 @@ class Timeouts:
         if task is None or task not in self._due:
             return
         name, timer, branch = self._due.pop(task)
-        # Python 3.11's `wait_for` runs the coroutine in a task, and cancels its timer only after that has ended.
-        is_wait_for = asyncio.isfuture(timer.owner) and timer.scope and timer.scope.branch == branch[:-1]
-        if timer.is_set and not (is_wait_for and task.done()):
+        # `asyncio.wait` cancels its timer only after the task that it waits for has ended.
+        is_waited_for = asyncio.isfuture(timer.owner) and timer.scope and timer.scope.branch == branch[:-1]
+        if timer.is_set and not (is_waited_for and task.done()):
             timer.fire()
         if timer.has_fired:
             self._owed.pop(name, None)

@@ -72,7 +72,7 @@ class Timer:
     calls = 0
     """How many calls of the job are going on in its scope."""
     fired_in_call = False
-    """Until it cancels. Python 3.11's `wait_for` does that later, when the call may have finished."""
+    """Until it cancels. The caller of `asyncio.wait` does that later, when the call may have finished."""
     between_calls: Callable[[], None] | None = None
     """Called if it fires while there are none."""
     cancel_scope = 0

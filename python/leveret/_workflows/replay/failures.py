@@ -82,7 +82,7 @@ class _Failure:
 
     @property
     def came_too_late(self) -> bool:
-        """Whether it is a timer that has cancelled nothing. Python 3.11's `wait_for` returns a result that is ready."""
+        """Whether it is a timer that has cancelled nothing. `asyncio.wait` leaves that to its caller."""
         scope = self.timer and self.timer.owner and self.timer.scope
         return bool(scope and not scope.ended)
 
