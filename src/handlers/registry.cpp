@@ -100,6 +100,7 @@ std::string registry::add(const leveret_task& given, std::string_view source, ha
     if (!why.empty()) return why.insert(0, "task " + quoted + ": ");
   }
   added->catches_cancel = member_of(view(task.signature), "catch_cancel") == "true";
+  added->defers = member_of(view(task.signature), "defers") == "true";
   const auto number = [&task](const char* key) {
     return json::number_of<std::uint64_t>(member_of(view(task.signature), key));
   };

@@ -64,6 +64,8 @@ struct registered_task {
   std::optional<task_batch> batch;
   /// Its handler runs for a cancelled or expired job too: `catch_cancel` in the signature.
   bool catches_cancel = false;
+  /// Its handler runs without the thread that has taken the job, as a coroutine does: `defers` in the signature.
+  bool defers = false;
   std::uint32_t index = 0;  ///< without gaps, for per-thread tables
   handler_context* context = nullptr;
   std::chrono::milliseconds hard_limit{0};    ///< after this time its process is killed; 0: no limit

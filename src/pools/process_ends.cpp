@@ -29,19 +29,19 @@ std::string stack_text(const std::string& stack) {
 
 }  // namespace
 
-std::vector<packed_line> process_pool::running_of(std::uint32_t child, bool only_begun) const {
+std::vector<packed_line> process_pool::running_of(std::uint32_t child, bool only_begun_parked) const {
   std::vector<packed_line> lines;
   const auto add = [&](packed_line line) {
     if (line == 0 || line_of(line) == kTaking) return;
     const auto found = placed_.find(key_of(line));
     if (found != placed_.end() && !found->second.view.has_ended(line_of(line))) lines.push_back(line);
   };
-  for (std::uint32_t t = 0; t < settings_.threads; ++t) {
+  for (std::uint32_t t = 0; t < settings_.threads && !only_begun_parked; ++t) {
     add(state_.writer(state_.first_writer(child) + t).running.load(std::memory_order_acquire));
   }
   for (std::uint32_t p = 0; p < settings_.parked; ++p) {
     const packed_line line = state_.parked(child, p).running.load(std::memory_order_acquire);
-    if (!only_begun || state_.parked(child, p).has_begun.load(std::memory_order_relaxed)) add(line);
+    if (!only_begun_parked || state_.parked(child, p).has_begun.load(std::memory_order_relaxed)) add(line);
   }
   return lines;
 }

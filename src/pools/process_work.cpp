@@ -112,10 +112,10 @@ std::vector<result_chunk> process_work::take_collected() {
   return result_collector::write(mine);
 }
 
-bool process_work::is_in_handler() const {
+bool process_work::is_in_handler(bool defers) const {
   if (!started()) return false;
   for (std::uint32_t child = 0; child < pool_.statuses_.size(); ++child) {
-    for (const packed_line line : pool_.running_of(child, true)) {
+    for (const packed_line line : pool_.running_of(child, defers)) {
       if (pool_.placed_.at(key_of(line)).owner.get() == this) return true;
     }
   }

@@ -29,7 +29,7 @@ class process_work final : public work, public std::enable_shared_from_this<proc
   [[nodiscard]] std::vector<failed_line> take_failures() override;
   void apply_backoff(failed_line& failure) const override;
   [[nodiscard]] std::vector<std::uint32_t> running_lines(std::size_t most) const override;
-  [[nodiscard]] bool is_in_handler() const override;
+  [[nodiscard]] bool is_in_handler(bool defers) const override;
   [[nodiscard]] std::vector<std::uint32_t> unended() const override;
   [[nodiscard]] ended_lines take_ended() override;
   [[nodiscard]] std::uint64_t succeeded_lines() const noexcept override {

@@ -190,7 +190,7 @@ class process_pool final : public pool {
 
   void on_child_end(const child_end& end);
   [[nodiscard]] bool is_taking_elsewhere(std::uint32_t child) const noexcept;
-  [[nodiscard]] std::vector<packed_line> running_of(std::uint32_t child, bool only_begun = false) const;
+  [[nodiscard]] std::vector<packed_line> running_of(std::uint32_t child, bool only_begun_parked = false) const;
   void sort_out(const child_end& end, const std::map<block_key, std::uint32_t>& taken);
   /// Returns false if `backoffs_` ends the line later.
   [[nodiscard]] bool charge(const placed_block& block, std::uint32_t line, const child_end& end,

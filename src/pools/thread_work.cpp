@@ -239,10 +239,8 @@ ended_lines thread_work::take_ended() {
   return ended;
 }
 
-bool thread_work::is_in_handler() const {
-  for (std::uint32_t t = 0; t < threads_; ++t) {
-    if (slots_[t].running.load(std::memory_order_acquire) < kTaking) return true;
-  }
+bool thread_work::is_in_handler(bool defers) const {
+  if (!defers) return !running_lines(1).empty();
   const std::lock_guard<std::mutex> lock(parked_.mutex);
   return parked_.has_begun && !parked_.lines.empty();
 }

@@ -77,7 +77,7 @@ class thread_work final : public work, public std::enable_shared_from_this<threa
   [[nodiscard]] ended_lines take_ended() override;
   [[nodiscard]] task_key ran_task() const noexcept override;
   [[nodiscard]] std::vector<std::uint32_t> running_lines(std::size_t most) const override;
-  [[nodiscard]] bool is_in_handler() const override;
+  [[nodiscard]] bool is_in_handler(bool defers) const override;
   [[nodiscard]] std::uint64_t succeeded_lines() const noexcept override;
 
  private:

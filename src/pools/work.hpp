@@ -93,8 +93,9 @@ class work {
   [[nodiscard]] virtual task_key ran_task() const noexcept { return kSeveralTasks; }
   /// The running lines, at most `most`, for reports.
   [[nodiscard]] virtual std::vector<std::uint32_t> running_lines(std::size_t most) const = 0;
-  /// Whether the handler of a running line has begun. A deferred one may still wait for its event loop.
-  [[nodiscard]] virtual bool is_in_handler() const { return !running_lines(1).empty(); }
+  /// Whether the handler of a running line has begun. If its task `defers`, a thread only prepares it, and it may then
+  /// wait for its event loop.
+  [[nodiscard]] virtual bool is_in_handler(bool /*defers*/) const { return !running_lines(1).empty(); }
   /// How many lines have succeeded so far.
   [[nodiscard]] virtual std::uint64_t succeeded_lines() const noexcept = 0;
 

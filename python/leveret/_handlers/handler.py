@@ -398,6 +398,8 @@ def _types_of(task: Task[..., Any]) -> tuple[Any, Any, str]:
         cause = import_error_of(spec.function, "return") if isinstance(returns, str) else None
         readable_or_any(returns, "the result", task.name, cause)
     for_worker = _backoff_of(spec.policy) | ({"starts_once": True} if spec.settings.max_crashes == 1 else {})
+    if inspect.iscoroutinefunction(spec.function):
+        for_worker["defers"] = True
     return parameters, result_types, json.dumps(_signature(task) | for_worker, ensure_ascii=False)
 
 

@@ -79,9 +79,9 @@ std::vector<result_chunk> batch_work::take_results() {
   return result_collector::write(mine);
 }
 
-bool batch_work::is_in_handler() const {
+bool batch_work::is_in_handler(bool defers) const {
   return std::any_of(places_.begin(), places_.end(),
-                     [](const line_place& place) { return place.call && place.call->is_in_handler(); });
+                     [defers](const line_place& place) { return place.call && place.call->is_in_handler(defers); });
 }
 
 std::vector<std::uint32_t> batch_work::running_lines(std::size_t most) const {

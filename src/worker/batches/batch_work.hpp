@@ -42,7 +42,7 @@ class batch_work final : public work, public std::enable_shared_from_this<batch_
   [[nodiscard]] std::vector<failed_line> take_failures() override { return std::exchange(failures_, {}); }
   [[nodiscard]] task_key ran_task() const noexcept override { return task_; }
   [[nodiscard]] std::vector<std::uint32_t> running_lines(std::size_t most) const override;
-  [[nodiscard]] bool is_in_handler() const override;
+  [[nodiscard]] bool is_in_handler(bool defers) const override;
   [[nodiscard]] std::uint64_t succeeded_lines() const noexcept override { return succeeded_; }
 
  private:

@@ -78,21 +78,22 @@ void limited_jobs::note_permits(const delivery& d) {
     if (rests(permit)) permit.rest += c_.settings.longer_rest;
   }
   if (unreported_.empty()) c_.events.after(kReportStartsEvery, [this] { report_starts(); });
-  unreported_.emplace_back(d.token, false);
+  const registered_task* const task = d.refused ? nullptr : limits_.task_of(d.msg, c_.returner);
+  unreported_.push_back({d.token, task != nullptr && task->defers});
 }
 
 // Does not wait for the answer, because the job's settlement gives the permits back in any case. A job is reported
 // one check after a thread has taken it, because its handler may begin a moment later, when it has Python's lock.
 void limited_jobs::report_starts() {
   gate_changes started;
-  std::vector<std::pair<delivery_token, bool>> waiting;
-  for (const auto& [token, taken] : unreported_) {
+  std::vector<unreported_start> waiting;
+  for (const auto& [token, defers, had_begun] : unreported_) {
     const auto running = held_.find(token);
     const auto held = permits_.find(token);
     if (running == held_.end() || held == permits_.end() || running->second.is_lost()) continue;
-    const bool has_begun = running->second.running->is_in_handler();
-    if (!taken || !has_begun) {
-      waiting.emplace_back(token, has_begun);
+    const bool has_begun = running->second.running->is_in_handler(defers);
+    if (!had_begun || !has_begun) {
+      waiting.push_back({token, defers, has_begun});
     } else {
       std::copy_if(held->second.all.begin(), held->second.all.end(), std::back_inserter(started.permit_changes), rests);
     }

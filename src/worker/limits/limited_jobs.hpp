@@ -53,6 +53,12 @@ class limited_jobs {
     delivery what;
     loop::clock::time_point since{};
   };
+  /// A delivery that has permits of rates.
+  struct unreported_start {
+    delivery_token token{};
+    bool defers = false;     ///< as its task does
+    bool had_begun = false;  ///< at the last check
+  };
 
   /// Announces a queue for jobs with permits, and then goes on with `park_next`.
   void announce(const std::string& name);
@@ -74,8 +80,7 @@ class limited_jobs {
   held_rates holds_;
   std::deque<limited_delivery> to_park_;
   std::size_t parking_ = 0;  ///< the sum of `pending_settlement::parks`
-  /// Deliveries that have permits of rates, and whether a thread had taken their job at the last check.
-  std::vector<std::pair<delivery_token, bool>> unreported_;
+  std::vector<unreported_start> unreported_;
   unix_ms rests_until_ = 0;  ///< of the permits that a burst waits for
   bool announcing_ = false;
   bool order_wins_logged_ = false;

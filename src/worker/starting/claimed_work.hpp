@@ -44,7 +44,7 @@ class claimed_work final : public work, public std::enable_shared_from_this<clai
   [[nodiscard]] std::vector<failed_line> take_failures() override;
   [[nodiscard]] std::vector<std::uint32_t> unended() const override;
   [[nodiscard]] std::vector<std::uint32_t> running_lines(std::size_t most) const override;
-  [[nodiscard]] bool is_in_handler() const override { return job_ && job_->is_in_handler(); }
+  [[nodiscard]] bool is_in_handler(bool defers) const override { return job_ && job_->is_in_handler(defers); }
   [[nodiscard]] std::uint64_t succeeded_lines() const noexcept override;
 
  private:

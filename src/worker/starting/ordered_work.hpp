@@ -32,7 +32,7 @@ class ordered_work final : public work, public std::enable_shared_from_this<orde
   [[nodiscard]] std::vector<failed_line> take_failures() override { return std::exchange(failures_, {}); }
   [[nodiscard]] std::vector<std::uint32_t> unended() const override;
   [[nodiscard]] std::vector<std::uint32_t> running_lines(std::size_t most) const override;
-  [[nodiscard]] bool is_in_handler() const override { return current_ && current_->is_in_handler(); }
+  [[nodiscard]] bool is_in_handler(bool defers) const override { return current_ && current_->is_in_handler(defers); }
   [[nodiscard]] std::uint64_t succeeded_lines() const noexcept override;
 
  private:

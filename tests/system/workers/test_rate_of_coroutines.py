@@ -9,7 +9,7 @@ from support.processes import PATIENCE
 pytestmark = pytest.mark.more
 
 TASKS = """
-import asyncio, os, subprocess, sys, time, leveret
+import asyncio, dataclasses, os, subprocess, sys, threading, time, leveret
 app = leveret.App("sqlite:///jobs.db")
 
 def until(condition):
@@ -20,8 +20,17 @@ async def blocks():
     open("blocked", "w").close()
     until(lambda: os.path.exists("free"))
 
+@dataclasses.dataclass
+class Argument:
+    holds_its_thread: bool
+
+    def __post_init__(self):
+        if threading.current_thread() is not threading.main_thread():
+            open("taken", "w").close()
+            until(lambda: not self.holds_its_thread or os.path.exists("free"))
+
 @app.task(name="coroutine", limit=leveret.at_most(1, per=3600))
-async def coroutine():
+async def coroutine(argument: Argument):
     while not os.path.exists("end"): await asyncio.sleep(0.02)
 
 @app.task(name="plain", limit=leveret.at_most(1, per=3600))
@@ -40,8 +49,8 @@ if __name__ == "__main__":
     try:
         blocks.send()
         until(lambda: os.path.exists("blocked"))
-        first = coroutine.send()
-        until(lambda: "coroutine" in not_counted() or first.state() == "running")
+        coroutine.send(Argument(holds_its_thread=sys.argv[2] == "thread"))
+        until(lambda: os.path.exists("taken"))
         plain.send()  # when this later job has been counted, the worker has looked at both
         until(lambda: os.path.exists("begun") and "plain" not in not_counted())
         assert not_counted() == {"coroutine"}
@@ -54,6 +63,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.parametrize("worker", ["command", "inside"])
-def test_a_coroutine_keeps_its_permit_while_it_waits_for_the_event_loop(tmp_path, worker):
+@pytest.mark.parametrize("waits_for", ["event loop", "thread"])
+def test_a_coroutine_keeps_its_permit_until_it_begins(tmp_path, worker, waits_for):
     (tmp_path / "tasks.py").write_text(TASKS)
-    subprocess.run([sys.executable, "tasks.py", worker], cwd=tmp_path, timeout=PATIENCE, check=True)
+    subprocess.run([sys.executable, "tasks.py", worker, waits_for], cwd=tmp_path, timeout=PATIENCE, check=True)
