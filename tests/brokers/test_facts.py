@@ -107,8 +107,8 @@ def test_facts_stay_and_one_leads_while_nodes_die_and_come_back(cluster: RabbitC
         for member in members:
             member.stop()
         confirmed = set[str]().union(*(member.confirmed for member in members))
-        for member in members:
-            assert confirmed <= member.known(), f"{member.name} misses {confirmed - member.known()}"
+        # A member reads the last facts of the others a moment after they are confirmed.
+        until(lambda: all(confirmed <= member.known() for member in members), "all know each confirmed fact")
         for one, other in itertools.combinations(members, 2):
             for (began, ended), (began2, ended2) in itertools.product(one.reigns, other.reigns):
                 assert min(ended, ended2) - max(began, began2) <= LEASE, "two lead"
