@@ -96,7 +96,7 @@ mutants: ## insert bugs one at a time, and check that a test catches each: about
 	@PATH=$(CURDIR)/.venv/bin:$$PATH scripts/mutants $(ARGS)
 
 fuzz: ## feed random bytes to the parsers: the codec, AMQP properties, SQLite files, PostgreSQL URLs, HTTP; ARGS="--seconds 600 rows"
-	@$(PYTHON) scripts/setup --test
+	@$(PYTHON) scripts/setup --fuzz
 	@.venv/bin/python fuzz/run.py $(ARGS)
 
 ##@ Test other versions and systems

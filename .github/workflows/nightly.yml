@@ -29,8 +29,6 @@ jobs:
     timeout-minutes: 350
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make
-      - if: matrix.target == 'fuzz'
-        run: apt-get install -y --no-install-recommends clang libclang-rt-dev
       - if: matrix.target == 'test-postgresql' || matrix.target == 'test-hosts'
         run: echo CONDA_EXE=/usr/share/miniconda/bin/conda >>"$GITHUB_ENV"
       - if: matrix.target == 'test-arm64'
