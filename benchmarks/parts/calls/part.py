@@ -1,7 +1,8 @@
 """Part `calls`: how full the calls of a batch task are, how long a lone job waits, and the rate with a real model.
 
 Jobs are sent one by one. For the fill and the rate, the worker starts when all of them wait. The rate counts from the
-start of the first call to the end of the last. The model is all-MiniLM-L6-v2 in ONNX Runtime, on one thread.
+start of the first call to the end of the last. The model is all-MiniLM-L6-v2 in ONNX Runtime, on one thread
+of another process.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ if TYPE_CHECKING:
     from support.rabbitmq_node import RabbitNode
 
 FOLDER = ROOT / "benchmarks/parts/calls"
-PACKAGES = ["onnxruntime", "tokenizers>=1", "huggingface_hub", "celery", "celery-batches"]
+PACKAGES = {"onnxruntime": ["onnxruntime", "tokenizers>=1", "huggingface_hub"], "celery-batches": ["celery-batches"]}
+"""Those of each environment."""
 MARK = "<!-- batch tasks by benchmarks/suite.py -->"
 MODEL = "all-MiniLM-L6-v2"
 BROKERS = ("SQLite", "RabbitMQ")
@@ -62,22 +64,22 @@ MOST_DELAY_US = (WAIT + 0.005) * 1e6
 class Site:
     """A new broker, and the programs of one round."""
 
-    def __init__(self, url: str, folder: Path, python: str = "") -> None:
-        """`python` is that of the environment with the model's packages."""
+    def __init__(self, url: str, folder: Path, model_python: str) -> None:
+        """`model_python` is that of the environment with the model's packages."""
         self._calls, self._log = folder / "calls", folder / "log"
         self._calls.touch()
-        packages = [str(each) for each in Path(python).parent.parent.glob("lib/*/site-packages")] if python else []
         self._environ = os.environ | {
             "LEVERET_URL": url,
             "BENCH_CALLS": str(self._calls),
-            "PYTHONPATH": os.pathsep.join([str(FOLDER), *packages]),
+            "BENCH_MODEL_PYTHON": model_python,
+            "PYTHONPATH": str(FOLDER),
             "C_FORCE_ROOT": "1",
             "TOKENIZERS_PARALLELISM": "false",
         }
 
-    def send(self, task: str, jobs: int, program: str = "leveret_calls.py") -> dict[str, object]:
+    def send(self, task: str, jobs: int, program: str = "leveret_calls.py", python: str = PYTHON) -> dict[str, object]:
         """Send jobs, and return what the sender prints."""
-        return answer_of([PYTHON, str(FOLDER / program), task, str(jobs)], environ=self._environ)
+        return answer_of([python, str(FOLDER / program), task, str(jobs)], environ=self._environ)
 
     def running(self, *command: str) -> contextlib.AbstractContextManager[subprocess.Popen[bytes]]:
         """Run a worker."""
@@ -107,10 +109,14 @@ def _has_exited(program: subprocess.Popen[bytes], seconds: float) -> bool:
 
 
 @contextlib.contextmanager
-def _site(node: RabbitNode | None, broker: str, python: str = "") -> Iterator[Site]:
+def _site(node: RabbitNode | None, broker: str, model_python: str = "") -> Iterator[Site]:
     with tempfile.TemporaryDirectory() as folder:
         url = node.add_vhost(uuid.uuid4().hex) if node and broker == "RabbitMQ" else f"sqlite:///{folder}/jobs.db"
-        yield Site(url, Path(folder), python)
+        yield Site(url, Path(folder), model_python)
+
+
+def _python_with(package: str) -> str:
+    return environment(package, PACKAGES[package])
 
 
 def _worker(threads: int) -> tuple[str, ...]:
@@ -133,12 +139,13 @@ def delay(node: RabbitNode | None, broker: str, task: str, jobs: int = LONE_JOBS
 def rate(node: RabbitNode, name: str, jobs: int = JOBS) -> tuple[float, float]:
     """Return the texts a second of one of MODEL_ROWS."""
     task, broker, _ = MODEL_ROWS[name]
-    with _site(node, broker, environment("calls", PACKAGES)) as site:
+    with _site(node, broker, _python_with("onnxruntime")) as site:
         if name == LOOP:
             command: tuple[str, ...] = (PYTHON, str(FOLDER / "work.py"), str(jobs))
         elif name == "celery-batches":
-            site.send(task, jobs, "celery_calls.py")
-            command = (PYTHON, "-m", "celery", "-A", "celery_calls", "worker", "-c", "1", "--without-gossip")
+            python = _python_with(name)
+            site.send(task, jobs, "celery_calls.py", python)
+            command = (python, "-m", "celery", "-A", "celery_calls", "worker", "-c", "1", "--without-gossip")
         else:
             site.send(task, jobs)
             command = _worker(1)
@@ -186,7 +193,7 @@ def _contenders(node: RabbitNode) -> Iterator[Contender]:
         modelled = row(MODEL, name, note=note, reference=LOOP)
         if package := {LOOP: "onnxruntime", "celery-batches": "celery-batches"}.get(name):
             with contextlib.suppress(NotMeasuredError):  # its first round says why
-                modelled.version = version_in(environment("calls", PACKAGES), package)
+                modelled.version = version_in(_python_with(package), package)
         yield Contender(modelled, functools.partial(rate, node, name))
 
 

@@ -5,12 +5,16 @@ from __future__ import annotations
 import functools
 import os
 import random
+import subprocess
 import sys
 import time
+from multiprocessing import Pipe
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
-MODEL = "Xenova/all-MiniLM-L6-v2"
+if TYPE_CHECKING:
+    from multiprocessing.connection import Connection
+
 SIZE = 32
 WAIT = 0.02
 WORDS = "a young hare is born with fur and open eyes in a shallow nest of grass where it hides until dusk".split()  # noqa: SIM905 - a sentence
@@ -29,31 +33,22 @@ def note(jobs: int, began: float) -> None:
 
 
 @functools.cache
-def _model() -> tuple[Any, Any]:
-    import onnxruntime  # noqa: PLC0415 - only some rows have these packages
-    from huggingface_hub import hf_hub_download  # noqa: PLC0415
-    from tokenizers import Tokenizer  # noqa: PLC0415
-
-    tokenizer = Tokenizer.from_file(hf_hub_download(MODEL, "tokenizer.json"))
-    tokenizer.padding = None
-    options = onnxruntime.SessionOptions()
-    options.intra_op_num_threads = 1
-    return tokenizer.compile(), onnxruntime.InferenceSession(hf_hub_download(MODEL, "onnx/model.onnx"), options)
+def _model() -> Connection[list[str], list[list[float]]]:
+    """Start model.py, and wait until it has loaded the model. It ends with this process."""
+    ours, theirs = Pipe()
+    command = [os.environ["BENCH_MODEL_PYTHON"], str(Path(__file__).with_name("model.py")), str(theirs.fileno())]
+    with theirs:
+        subprocess.Popen(command, pass_fds=[theirs.fileno()])
+    ours.recv()
+    return ours
 
 
 def embed(batch: list[str]) -> list[list[float]]:
     """Return a vector for each text. Loading the model is not part of the noted time."""
-    tokenizer, session = _model()
+    model = _model()
     began = time.monotonic()
-    tokens = [tokenizer.encode(text).ids for text in batch]
-    width = max(map(len, tokens))
-    inputs = {
-        "input_ids": [ids + [0] * (width - len(ids)) for ids in tokens],
-        "attention_mask": [[1] * len(ids) + [0] * (width - len(ids)) for ids in tokens],
-        "token_type_ids": [[0] * width for _ in tokens],
-    }
-    states = session.run(None, inputs)[0]
-    vectors = [state[: len(ids)].mean(axis=0).tolist() for state, ids in zip(states, tokens, strict=True)]
+    model.send(batch)
+    vectors = model.recv()
     note(len(batch), began)
     return vectors
 

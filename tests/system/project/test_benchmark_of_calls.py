@@ -17,6 +17,13 @@ def test_the_fill_and_the_delay_are_measured():
     assert calls_part.delay(None, "SQLite", "lone", jobs=5)[0] >= calls_part.WAIT * 1e6
 
 
+@pytest.mark.nightly("installs and runs a model")
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("name", calls_part.MODEL_ROWS)
+def test_each_row_runs_the_model(node, name):
+    assert calls_part.rate(node, name, jobs=64)[0] > 0
+
+
 def test_the_rows_say_whether_their_targets_are_met():
     def row(name, figure, unit, **more):
         return Row("calls", unit, name, "", "", 1, rates=[figure], unit=unit, **more)
