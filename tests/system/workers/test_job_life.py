@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import runpy
+import signal
 import sqlite3
 import uuid
 from contextlib import ExitStack, closing, contextmanager
@@ -127,6 +128,24 @@ def test_ordered_jobs_go_on_after_a_pause(site) -> None:
         leveret("resume", site.queue, "--url", site.url)
         assert site.ends(jobs) == ["succeeded"] * 3
     assert site.begun() == ["before", *"abc"]
+
+
+def test_ordered_jobs_do_not_wait_for_the_long_job_of_a_stopping_worker(site) -> None:
+    def has_ordered_job() -> bool:
+        return any(each.prefetched_jobs for each in site.tasks.app.queues() if each.name.startswith(site.queue))
+
+    with site.worker("--grace", "600") as stopping:
+        site.tasks.plain.send("held")
+        until(lambda: site.begun() == ["held"], "its thread is busy")
+        jobs = [site.tasks.ordered.send("k", name) for name in "abc"]
+        until(has_ordered_job, "the first one waits in the worker")
+        stopping.signal(signal.SIGTERM)
+        stopping.wait_log("stopping")
+        with site.worker():
+            assert site.ends(jobs) == ["succeeded"] * 3
+        site.gate.touch()
+        stopping.wait()
+    assert site.begun() == ["held", *"abc"]
 
 
 @pytest.mark.each_broker_in_ci

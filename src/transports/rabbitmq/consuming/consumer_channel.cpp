@@ -12,6 +12,8 @@ namespace {
 constexpr std::chrono::seconds kMaxHolding{1};
 constexpr std::chrono::milliseconds kQuietRound{20};
 constexpr std::chrono::seconds kQuietAtMost{1};
+/// At a pause, all consumers have left by then. So a message gets one return, and not one from each of them.
+constexpr std::chrono::seconds kWaitForComeBack{5};
 
 std::string consumer_tag(std::uint32_t number) { return "leveret." + std::to_string(number); }
 
@@ -185,6 +187,7 @@ void consumer_channel::end_cancel() {
 void consumer_channel::leave(stopped then) {
   is_.leaving = true;
   left_.push_back(std::move(then));
+  if (sub_->state().stopping) close_unless_back();
   if (!stops_idle()) return;
   acks_.flush();
   close_when_quiet(reactor::clock::now() + kQuietAtMost);
@@ -204,6 +207,16 @@ void consumer_channel::close_when_quiet(reactor::clock::time_point until) {
       const bool expects_message = counts.messages > 0 && may_have_turn && reactor::clock::now() < until;
       expects_message || is_.arrivals != before ? close_when_quiet(until) : sub_->lose(keep, 0, {});
     });
+  });
+}
+
+// Its worker may have left the queue for good, and no other consumer gets a message while this one has one.
+void consumer_channel::close_unless_back() {
+  context_.io.after(kWaitForComeBack, [this, keep = shared_from_this(), left = sub_] {
+    if (sub_ != left || !wire_->open() || context_.draining) return;
+    if (unseen_ && starts_once(unseen_->props.headers)) return;  // a return might make its job dead
+    const bool has_message = unseen_ || released_ != 0 || sub_->out().waiting_from(*this) > 0;
+    has_message ? sub_->lose(keep, 0, {}) : close_unless_back();
   });
 }
 

@@ -14,9 +14,8 @@
 /// - A consumer that moves to other queues (`rebalance`) leaves when a message is settled but not acknowledged: it
 ///   sends the cancel first, and then the acknowledgement. With a prefetch of 1, no other message can be on its way.
 /// - A consumer that stops does the same if it has a message. Otherwise it closes its channel when nothing is on its
-///   way. If a message comes first, it is delivered only if a return would make its job dead. Any other returns with
-///   the connection, unless the queue was only paused: then the next subscription takes the consumer over
-///   (`come_back`).
+///   way. If a message comes first, it is delivered only if a return would make its job dead. Any other stays for some
+///   seconds, in which the next subscription may take the consumer over (`come_back`). Then the channel closes.
 /// - A consumer without a window closes its channel when its message is released, and starts again with a new window.
 #pragma once
 
@@ -96,6 +95,7 @@ class consumer_channel final : public channel_events, public std::enable_shared_
   void send_cancel(on_reply then);
   void end_cancel();
   void close_when_quiet(reactor::clock::time_point until);
+  void close_unless_back();
   /// Whether its subscription waits for it to leave, and has no message whose end would let it.
   [[nodiscard]] bool stops_idle() const;
   void end_leaving(bool as_meant);
