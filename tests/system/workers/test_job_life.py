@@ -76,6 +76,9 @@ class Site:
     def in_the_broker(self) -> int:
         return next(queue.ready for queue in self.tasks.app.queues() if queue.name == self.queue)
 
+    def count(self, name) -> int:
+        return sum(getattr(each, name) or 0 for each in self.tasks.app.queues() if each.name.startswith(self.queue))
+
     def worker(self, *words, **options) -> Worker:
         return Worker("life:app", "--threads", "1", *words, cwd=self.folder, **options)
 
@@ -130,15 +133,26 @@ def test_ordered_jobs_go_on_after_a_pause(site) -> None:
     assert site.begun() == ["before", *"abc"]
 
 
-def test_ordered_jobs_do_not_wait_for_the_long_job_of_a_stopping_worker(site) -> None:
-    def has_ordered_job() -> bool:
-        return any(each.prefetched_jobs for each in site.tasks.app.queues() if each.name.startswith(site.queue))
+def test_ordered_jobs_that_a_long_pause_has_returned_go_on_in_order(site) -> None:
+    with site.worker():
+        site.tasks.plain.send("held")
+        until(lambda: site.begun() == ["held"], "its thread is busy")
+        jobs = [site.tasks.ordered.send("k", name) for name in "abc"]
+        until(lambda: site.count("prefetched_jobs") == 1, "the first one waits in the worker")
+        site.tasks.app.pause(site.queue)
+        until(lambda: site.count("ready") == 3, "the broker has all of them again")
+        site.gate.touch()
+        site.tasks.app.resume(site.queue)
+        assert site.ends(jobs) == ["succeeded"] * 3
+    assert site.begun() == ["held", *"abc"]
 
+
+def test_ordered_jobs_do_not_wait_for_the_long_job_of_a_stopping_worker(site) -> None:
     with site.worker("--grace", "600") as stopping:
         site.tasks.plain.send("held")
         until(lambda: site.begun() == ["held"], "its thread is busy")
         jobs = [site.tasks.ordered.send("k", name) for name in "abc"]
-        until(has_ordered_job, "the first one waits in the worker")
+        until(lambda: site.count("prefetched_jobs") == 1, "the first one waits in the worker")
         stopping.signal(signal.SIGTERM)
         stopping.wait_log("stopping")
         with site.worker():
