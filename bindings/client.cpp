@@ -294,6 +294,8 @@ void init_client(nb::module_& m) {
           nb::arg("key"), nb::arg("expected"), nb::arg("value"), nb::arg("ttl_ms"))
       .def("is_id_held", blocking(&core::client::is_id_held), nb::arg("id"),
            "Whether an unfinished job has this chosen id. None if the broker cannot tell.")
+      .def("is_id_only_reserved", blocking(&core::client::is_id_only_reserved), nb::arg("id"),
+           "Whether the id is held by a send that has not finished, so that its job may not exist.")
       .def("declare", blocking(&core::client::declare), nb::arg("queue"))
       .def(
           "stats",

@@ -44,6 +44,13 @@ struct claim {
 [[nodiscard]] inline std::string released_note(const std::string& key) { return "released:" + key; }
 inline constexpr std::chrono::hours kNotedFor{24 * 366};
 
+/// The first character of a key's value while its sender publishes to RabbitMQ: transports/with_store/store_claims.hpp.
+inline constexpr char kSending = '?';
+/// Whether a key has such a value. A job's id may begin in the same way, but has no space.
+[[nodiscard]] inline bool is_sending(const std::string& value) {
+  return !value.empty() && value.front() == kSending && value.find(' ') != std::string::npos;
+}
+
 /// The key that says whose jobs a store next to RabbitMQ keeps, and its value in a new file or schema: see
 /// transports/with_store/sql/store_owner.hpp.
 inline constexpr const char* kOwnerKey = "owner of the store";

@@ -135,6 +135,8 @@ class client {
   std::string exchange(const exchanged_value& what);
   /// Whether an unfinished job has this chosen id. Nullopt if the transport cannot tell.
   [[nodiscard]] std::optional<bool> is_id_held(const std::string& chosen_id);
+  /// Whether the id is held by a send that has not finished, so that its job may not exist. Throws unsupported.
+  [[nodiscard]] bool is_id_only_reserved(const std::string& chosen_id);
 
   /// Asks the broker even if this client has declared the queue before.
   void declare(const std::string& queue);

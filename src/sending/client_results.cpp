@@ -116,6 +116,10 @@ std::optional<bool> client::is_id_held(const std::string& chosen_id) {
   }
 }
 
+bool client::is_id_only_reserved(const std::string& chosen_id) {
+  return is_sending(exchange({key_of_id(chosen_id), {}, {}, {}}));
+}
+
 std::string client::progress(const std::string& job_id) {
   state& s = *state_;
   const abilities can = get_abilities();

@@ -15,7 +15,7 @@ from leveret._admin.jobs.records import note_start
 from leveret._handlers.interrupts import limited
 from leveret.celery import _flows, _original, _replacing, _sending, _sentry, signals, states
 from leveret.celery._failures import Again, End, ExceptionInfo, end_of, marker, note_arguments, revoked
-from leveret.celery._moved_jobs import MOVED_FROM, mark_begun, marker_of
+from leveret.celery._moved_jobs import MOVED_AT, MOVED_FROM, mark_begun, marker_of
 from leveret.celery._progress import Report, reports, say_without_record
 from leveret.celery._refusals import Refusing, refusal
 from leveret.celery._settings import as_seconds
@@ -350,8 +350,8 @@ def handle(task: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     request.retries = job.retry_count
     _end_after_hard_limit(task, job, request)
     own = job.headers.get(_sending.HEADER, {})
-    if MOVED_FROM in own:
-        mark_begun(task.app, marker_of(request.id, own[MOVED_FROM]))
+    if MOVED_FROM in own and not mark_begun(task.app, marker_of(request.id, own[MOVED_FROM]), own.get(MOVED_AT, 0)):
+        return marker(End(states.IGNORED))
     if "passes" in own and _flows.is_revoked(task.app, request.id):  # only the jobs of trees have that key
         signals.task_revoked.send(task, request=request, terminated=False, signum=None, expired=False)
         return revoked()

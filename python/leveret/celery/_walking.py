@@ -20,6 +20,7 @@ from leveret._jobs.steps_format import STEP, entries, read_step
 from leveret._workflows.children.groups import Group
 from leveret.celery import _flows, _sending, _sentry, states
 from leveret.celery._failures import End, end_of, end_of_value, marker, revoked
+from leveret.celery._moved_jobs import mark_begun
 from leveret.celery._packing import large_groups, unpacked
 from leveret.celery._running import Context
 from leveret.celery._state import process, setting, stored_id
@@ -308,6 +309,8 @@ def _result(chain: Node, end: End) -> Any:
 
 def walk(app: Any, chain: Node, root: str | None, parent: str | None) -> Any:
     """Walk a chain, or a part of a large group."""
+    if "migrated" in chain and not mark_begun(app, *chain["migrated"]):
+        return None
     headers = leveret.current_job().headers
     _sentry.continue_trace(headers)
     walking = _Walk(app, chain, root, parent)

@@ -16,8 +16,6 @@ constexpr std::chrono::milliseconds kLongestPause{200};
 
 constexpr std::chrono::minutes kSuccessStays{10};
 
-constexpr char kSending = '?';
-
 std::string sent_value(const std::string& job) { return store_claims::kSent + job; }
 
 /// The job in a key's value. Empty if the value was not written by Leveret.

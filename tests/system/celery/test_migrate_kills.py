@@ -1,6 +1,7 @@
 """`migrate` is killed at chosen points, or meets a full queue or a wrong address. Workers count what they run."""
 
 from urllib.parse import urlsplit
+from uuid import NAMESPACE_OID, uuid5
 
 import amqp
 import pytest
@@ -248,6 +249,80 @@ def test_each_job_runs_once_if_the_command_is_killed_again_and_again_beside_a_wo
             kill(site, f"forward.Forward, {point}")
         site.migrate()
         assert run_to_the_end(site, "new", 800) == sorted(jobs)
+
+
+def kill_in_a_send(site, job, is_published):
+    """Leave what a kill leaves when the store has reserved an id, and has not heard of RabbitMQ's confirmation.
+
+    The command has no failpoint there. So it is killed before or after the send, and this writes the reservation.
+    """
+    kill(site, f"forward.Forward, {'move' if is_published else '_job'!r}")
+    site.python(
+        "new",
+        f"""
+from leveret._tasks.publishing import connection_of
+from leveret.celery._state import stored_id
+job = stored_id({job!r})
+reserved, sent = f"?{{job}}/1 killed", f"!{{job}}/1" * {is_published}
+assert connection_of(app.leveret).client().exchange(f"id:{{job}}", sent, reserved, 3_600_000) == reserved
+""",
+    )
+
+
+IN_A_SEND = pytest.mark.parametrize("is_published", [False, True], ids=["reserved", "published"])
+
+
+@pytest.mark.parametrize("new", ["rabbitmq+redis", pytest.param("rabbitmq+sqlite", marks=NIGHT)])
+@IN_A_SEND
+def test_a_job_whose_send_a_kill_has_cut_off_runs_once(site_on, is_published, new):
+    site = site_on("redis", new)
+    (job,) = site.python("old", "print(add.delay(1, 2).id)").split()
+    kill_in_a_send(site, job, is_published)
+    assert counts(site.migrate()) == (1, 0, 0)
+    assert run_by_leveret(site, 1) == [job]
+    assert site.python("new", f"print(app.AsyncResult({job!r}).get(timeout=60))") == "3\n"
+
+
+@NIGHT
+@IN_A_SEND
+def test_a_chain_whose_send_a_kill_has_cut_off_runs_once(site_on, is_published):
+    site = site_on("redis", "rabbitmq+sqlite")
+    site.python("old", "(add.s(1).set(task_id='first') | add.s(2).set(task_id='second'))()")
+    kill_in_a_send(site, f"migrated-{uuid5(NAMESPACE_OID, 'first').hex}", is_published)
+    assert counts(site.migrate()) == (1, 0, 0)
+    assert run_by_leveret(site, 2) == ["first", "second"]
+
+
+@NIGHT
+@pytest.mark.parametrize("new", ["rabbitmq+redis", "rabbitmq+sqlite"])
+def test_a_job_moves_although_a_second_kill_has_left_only_its_outdated_copy(site_on, new):
+    site = site_on("redis", new)
+    (job,) = site.python("old", "print(add.delay(1, 2).id)").split()
+    kill_in_a_send(site, job, is_published=True)
+    kill(site, "forward.Forward, '_was_sent'")
+    assert run_by_leveret(site, 0) == []
+    assert counts(site.migrate()) == (1, 0, 0)
+    assert run_by_leveret(site, 1) == [job]
+
+
+@NIGHT
+@pytest.mark.parametrize("new", ["rabbitmq+redis", "rabbitmq+sqlite"])
+@pytest.mark.parametrize("is_skipped", [False, True], ids=["waiting", "skipped"])
+def test_a_job_with_an_outdated_copy_is_pending_and_goes_back_once(site_on, new, is_skipped):
+    site = site_on("rabbitmq", new)
+    (job,) = site.python("old", "print(add.delay(1, 2).id)").split()
+    kill_in_a_send(site, job, is_published=True)
+    site.migrate()
+    with connect(site.new) as connection:
+        channel = connection.channel()
+        outdated, valid = (channel.basic_get("celery", no_ack=True) for _ in range(2))
+        channel.basic_publish_confirm(outdated, routing_key="celery")
+        assert not is_skipped or run_by_leveret(site, 0) == []
+        channel.basic_publish_confirm(valid, routing_key="celery")
+    assert site.python("new", f"print(app.AsyncResult({job!r}).state)") == "PENDING\n"
+    until(lambda: site.python("new", "print(len(app.leveret.workers()))") == "0\n", "the worker's end")
+    assert counts(site.back()) == (1, 0, 0)
+    assert run_by_celery(site, 1) == [job]
 
 
 @NIGHT

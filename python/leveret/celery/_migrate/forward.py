@@ -17,7 +17,7 @@ from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
 from leveret.celery import _flows
 from leveret.celery._migrate.formats import DECODED, FORMATS
-from leveret.celery._moved_jobs import MOVED_FROM, has_begun, marker_of
+from leveret.celery._moved_jobs import MOVED_AT, MOVED_FROM, marker_of, outdate_copies, read_marker
 from leveret.celery._packing import queues
 from leveret.celery._sending import HEADER, Prepared, call_of, translated
 from leveret.celery._state import stored_id
@@ -115,6 +115,10 @@ class Forward:
         self._answered = select.poll()
         self._answered.register(self._answers, select.POLLIN)
 
+    @property
+    def _moved_at(self) -> int:
+        return self._batches.began if self._batches else 0
+
     def _task(self, name: str) -> Any:
         if name not in self._app.tasks:
             raise ValueError(f'the app has no task "{name}"; give -A the app that has it, or leave it to Celery')
@@ -184,7 +188,7 @@ class Forward:
         own = job["options"]["headers"][HEADER]
         own |= {name: str(fields[name]) for name in ("eta", "expires") if fields.get(name)}
         own |= {"id": job_id} if stored_id(job_id) != job_id else {}
-        own[MOVED_FROM] = _fingerprint(each.message)
+        own |= {MOVED_FROM: _fingerprint(each.message), MOVED_AT: self._moved_at}
         if is_alone := not any(map(following.get, ("callbacks", "errbacks", "chain"))):
             call: Any = call_of(app, job)
             sender = call.sender
@@ -204,6 +208,7 @@ class Forward:
         chain["chain"][0]["job"] = job
         _flows.prepare(app, chain, (), {})
         chain |= {"moves": True} if len(set(queues(app, chain))) > 1 else {}
+        chain["migrated"] = [marker_of(job["id"], own[MOVED_FROM]), own[MOVED_AT]]
         return _flows.walking(app, chain, own.get("root_id", job["id"]), own.get("parent_id"))
 
     def _is_there(self, job: _Job) -> bool:
@@ -247,14 +252,23 @@ class Forward:
         self._batches.begin([*markers.values()])
         return {place: marker for place, marker in markers.items() if marker in self._batches.of_earlier_runs}
 
-    def _was_sent(self, job: _Job, marker: str) -> bool:
-        """Tell whether a killed run has stored a job. Raises ValueError if that shows only when it begins."""
-        is_held = self._client.is_id_held(job.send.envelope.chosen_id)  # first, because the job may finish meanwhile
-        if (is_held and self._is_there(job)) or has_begun(self._client, marker):
+    def _was_sent(self, job: _Job, marker: str | None, *, has_record: bool) -> bool:
+        """Tell whether a killed run has stored a job. If that is unknown, outdate its copy, and return False.
+
+        `marker` is None unless the job was in that run's batch. Raises ValueError if only the job's begin would tell.
+        """
+        if marker is None:
+            return has_record
+        client, stored = self._client, job.send.envelope.chosen_id
+        is_reserved = client.is_id_only_reserved(stored)
+        is_held = not is_reserved and client.is_id_held(stored)  # before the marker: the job may finish meanwhile
+        marked = read_marker(client, marker)
+        # The record of an outdated copy does not count.
+        if marked.has_begun or (has_record and not marked.valid_from) or (is_held and self._is_there(job)):
             return True
         if is_held and job.id not in self._revoked:
             raise ValueError(_ID_TAKEN)
-        return False
+        return bool(is_reserved or marked.valid_from) and not outdate_copies(client, marker, self._moved_at)
 
     def move(self, batch: list[Waiting]) -> None:
         """Store the jobs of messages, and mark those as done. Raises if the broker fails."""
@@ -267,7 +281,7 @@ class Forward:
                 if self._report.dry_run:
                     job.send.line()
                     self._count(each, job)
-                elif place in moved or (place in doubtful and self._was_sent(job, doubtful[place])):
+                elif self._was_sent(job, doubtful.get(place), has_record=place in moved):
                     each.is_done = True
                     self._count(each, job)
                 else:

@@ -22,13 +22,16 @@ class OpenBatches:
         self._earlier = [(began, markers) for began, markers in batches if wall_clock() - began < KNOWN_FOR]
         """They stay after this run, which may not read their queues."""
         self.of_earlier_runs = {marker for _, markers in self._earlier for marker in markers}
+        self.began = max((began for began, _ in batches), default=0)
+        """The time of the latest batch. It grows also if the clock of a killed run was ahead."""
 
     def _store(self, batches: list[tuple[int, list[str]]]) -> None:
         self._client.set_facts([(self._fact, msgspec.json.encode(batches) if batches else None)])
 
     def begin(self, markers: list[str]) -> None:
         """Store a batch before its jobs are sent. The previous one must have left Celery's broker."""
-        self._store([*self._earlier, (wall_clock(), markers)])
+        self.began = max(wall_clock(), self.began + 1)
+        self._store([*self._earlier, (self.began, markers)])
 
     def end(self) -> None:
         """Store that the last batch has left Celery's broker."""
