@@ -5,6 +5,7 @@ from uuid import NAMESPACE_OID, uuid5
 
 import amqp
 import pytest
+import redis
 from support.celery_releases import counts, ran, reasons, with_quorum_queue
 from support.postgresql_schema import query
 from support.processes import until
@@ -323,6 +324,19 @@ def test_a_job_with_an_outdated_copy_is_pending_and_goes_back_once(site_on, new,
     until(lambda: site.python("new", "print(len(app.leveret.workers()))") == "0\n", "the worker's end")
     assert counts(site.back()) == (1, 0, 0)
     assert run_by_celery(site, 1) == [job]
+
+
+@NIGHT
+def test_a_copy_is_outdated_for_366_days_and_runs_after_that(site_on):
+    site = site_on("redis", "rabbitmq+redis")
+    (job,) = site.python("old", "print(add.delay(1, 2).id)").split()
+    kill_in_a_send(site, job, is_published=True)
+    site.migrate()
+    with redis.Redis.from_url(site.new.partition("results=")[2]) as store:
+        (key,) = store.keys("*celery/begun/*")
+        assert round(store.ttl(key) / 86_400) == 366
+        store.delete(key)
+    assert run_by_leveret(site, 2) == [job, job]
 
 
 @NIGHT
