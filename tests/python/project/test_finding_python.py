@@ -1,5 +1,6 @@
 """scripts/python, with which `make` finds a Python that is new enough."""
 
+import os
 import shutil
 import subprocess
 import sys
@@ -13,12 +14,14 @@ def run(tmp_path):
     """Runs the script of a clone, on a system without conda whose `python3` is too old."""
     for name in ("scripts", "bin", ".python/bin"):
         (tmp_path / name).mkdir(parents=True)
-    for name in ("scripts/python", ".python-version"):
+    for name in ("scripts/python", "scripts/setup", "scripts/build_backend.py", ".python-version"):
         shutil.copy(ROOT / name, tmp_path / name)
-    (tmp_path / "bin/dirname").symlink_to(shutil.which("dirname"))
+    for name in ("dirname", "rm", "touch"):
+        (tmp_path / "bin" / name).symlink_to(shutil.which(name))
     (tmp_path / "bin/python3").symlink_to(shutil.which("false"))
     command = [tmp_path / "scripts/python", "-c", "import sys; print(sys.executable, sys.argv[1])", "two words"]
-    return lambda: subprocess.run(command, env={"PATH": tmp_path / "bin"}, check=False, capture_output=True, text=True)
+    environment = {**os.environ, "PATH": tmp_path / "bin", "CONDA_EXE": ""}
+    return lambda: subprocess.run(command, env=environment, check=False, capture_output=True, text=True)
 
 
 @pytest.mark.parametrize("place", ["bin/python3.15", ".python/bin/python3"])
@@ -33,4 +36,16 @@ def test_it_names_the_remedy_and_does_not_run_a_python_that_is_half_installed(ru
     (tmp_path / ".python/bin/python3").symlink_to(sys.executable)
     ended = run()
     assert (ended.returncode, ended.stdout) == (2, "")
-    assert "needs Python 3.15 or newer, and the PATH has none; put python3.15 on the PATH, or micro" in ended.stderr
+    assert "needs Python 3.15 or newer, and installing it failed; put python3.15 on the PATH" in ended.stderr
+    assert not (tmp_path / ".python/installed").exists()
+
+
+@pytest.mark.long("it downloads Python")
+def test_it_installs_python_once_without_conda(run, tmp_path):
+    older = tmp_path / "bin/python3"
+    older.unlink()
+    older.write_text(f'#!/bin/sh\ncase $2 in *version_info*) exit 1; esac\nexec {sys.executable} "$@"\n')
+    older.chmod(0o755)
+    first, second = run(), run()
+    assert first.stdout == f"{tmp_path}/.python/bin/python3 two words\n", first.stderr
+    assert (second.stdout, second.stderr) == (first.stdout, "")

@@ -202,6 +202,16 @@ def test_an_old_python_is_named_and_exits_with_2(
     assert "3.15 or newer" in capsys.readouterr().err
 
 
+def test_an_old_python_may_ask_for_its_venv_module(machine, setup, monkeypatch, capsys):
+    monkeypatch.setattr(sys, "argv", ["setup", "--venv"])
+    monkeypatch.setattr(sys, "version_info", (3, 11, 2, "final", 0))
+    monkeypatch.setattr(setup, "ROOT", machine.parent)
+    monkeypatch.setattr(setup, "find_spec", lambda _: None)
+    with pytest.raises(SystemExit):
+        setup.main()
+    assert "apt-get install python3-venv;" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize(
     ("manager", "command"), [("dnf", "dnf install gcc-c++ "), ("apk", "apk add g++ pkgconf "), ("apt-get", "apt-get i")]
 )
