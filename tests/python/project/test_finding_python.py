@@ -20,7 +20,7 @@ def run(tmp_path):
         (tmp_path / "bin" / name).symlink_to(shutil.which(name))
     (tmp_path / "bin/python3").symlink_to(shutil.which("false"))
     command = [tmp_path / "scripts/python", "-c", "import sys; print(sys.executable, sys.argv[1])", "two words"]
-    environment = {**os.environ, "PATH": tmp_path / "bin", "CONDA_EXE": ""}
+    environment = {**os.environ, "PATH": tmp_path / "bin", "PYTHONPATH": tmp_path, "CONDA_EXE": ""}
     return lambda: subprocess.run(command, env=environment, check=False, capture_output=True, text=True)
 
 
@@ -42,6 +42,9 @@ def test_it_names_the_remedy_and_does_not_run_a_python_that_is_half_installed(ru
 
 @pytest.mark.long("it downloads Python")
 def test_it_installs_python_once_without_conda(run, tmp_path):
+    # With Debian's Pythons, rattler aborts the shutdown now and then. Here it does so each time.
+    abort = "import atexit, os, sys; atexit.register(lambda: 'rattler' in sys.modules and os.abort())"
+    (tmp_path / "sitecustomize.py").write_text(abort)
     older = tmp_path / "bin/python3"
     older.unlink()
     older.write_text(f'#!/bin/sh\ncase $2 in *version_info*) exit 1; esac\nexec {sys.executable} "$@"\n')
