@@ -30,7 +30,7 @@ demo-rabbitmq: ## run the demo on a temporary RabbitMQ on loopback; installs the
 	@exec .venv/bin/python scripts/demo_rabbitmq $(ARGS)
 
 clean: ## remove build output, .venv and .python
-	rm -rf --one-file-system build .venv .python .setup.lock .mypy_cache .ruff_cache .pytest_cache .hypothesis dist
+	rm -rf --one-file-system build .venv .python .python.lock .setup.lock .mypy_cache .ruff_cache .pytest_cache .hypothesis dist
 	find . -name __pycache__ -not -path './.git/*' -prune -exec rm -rf {} +
 
 ##@ Check a change

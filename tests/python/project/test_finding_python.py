@@ -10,18 +10,28 @@ from support.paths import ROOT
 
 
 @pytest.fixture
-def run(tmp_path):
-    """Runs the script of a clone, on a system without conda whose `python3` is too old."""
+def start(tmp_path):
+    """Starts the script of a clone, on a system without conda whose `python3` is too old."""
     for name in ("scripts", "bin", ".python/bin"):
         (tmp_path / name).mkdir(parents=True)
     for name in ("scripts/python", "scripts/setup", "scripts/build_backend.py", ".python-version"):
         shutil.copy(ROOT / name, tmp_path / name)
-    for name in ("dirname", "rm", "touch"):
+    for name in ("dirname", "flock", "rm", "touch"):
         (tmp_path / "bin" / name).symlink_to(shutil.which(name))
     (tmp_path / "bin/python3").symlink_to(shutil.which("false"))
     command = [tmp_path / "scripts/python", "-c", "import sys; print(sys.executable, sys.argv[1])", "two words"]
     environment = {**os.environ, "PATH": tmp_path / "bin", "PYTHONPATH": tmp_path, "CONDA_EXE": ""}
-    return lambda: subprocess.run(command, env=environment, check=False, capture_output=True, text=True)
+    return lambda: subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+
+
+@pytest.fixture
+def run(start):
+    def run():
+        process = start()
+        printed = process.communicate()
+        return subprocess.CompletedProcess(process.args, process.returncode, *printed)
+
+    return run
 
 
 @pytest.mark.parametrize("place", ["bin/python3.15", ".python/bin/python3"])
@@ -38,6 +48,25 @@ def test_it_names_the_remedy_and_does_not_run_a_python_that_is_half_installed(ru
     assert (ended.returncode, ended.stdout) == (2, "")
     assert "needs Python 3.15 or newer, and installing it failed; put python3.15 on the PATH" in ended.stderr
     assert not (tmp_path / ".python/installed").exists()
+
+
+def test_it_waits_for_the_python_that_another_run_is_installing(start, tmp_path):
+    began, go_on = tmp_path / "began", tmp_path / "go-on"
+    os.mkfifo(began)
+    os.mkfifo(go_on)
+    (tmp_path / "bin/conda").write_text(
+        f"#!/bin/sh\nPATH={os.defpath}\nmkdir {tmp_path}/only-once || exit 1\necho >{began}\nread line <{go_on}\n"
+        f"mkdir -p {tmp_path}/.python/bin\nln -s {sys.executable} {tmp_path}/.python/bin/python3\n"
+    )
+    (tmp_path / "bin/conda").chmod(0o755)
+    first = start()
+    began.read_text()
+    second = start()
+    said = second.stderr.readline()
+    go_on.write_text("\n")
+    printed = [each.communicate()[0] for each in (first, second)]
+    assert said == "waiting for another run that installs Python in .python\n"
+    assert printed == [f"{tmp_path}/.python/bin/python3 two words\n"] * 2
 
 
 @pytest.mark.long("it downloads Python")
