@@ -28,9 +28,9 @@ _WITH_RELATIVES = 6
 _DEADLINE = 30.0
 _BATCH = 64 << 10
 _AWAY = ("connecting", "failed")
-"""States of a connection that was lost."""
+"""States of a connection that was lost, or is still being made."""
 _SHORT = 0.5
-"""Seconds that a request may take while the connection is lost."""
+"""Seconds that a request waits for such a connection."""
 
 
 class Broker:
@@ -60,11 +60,18 @@ class Broker:
         return self._ask(question, self._for_searches, self._searches)
 
     def _ask[T](self, question: Callable[[Client], T], limit: float, places: threading.BoundedSemaphore) -> T:
-        if self._state()[0] in _AWAY and not self.store_outage():
-            limit = min(limit, _SHORT)  # it connects again by itself
-        deadline = time.monotonic() + limit
-        if not places.acquire(timeout=limit):
-            raise self._too_long(limit, searching=places is self._searches)
+        began, was_away = time.monotonic(), self._is_away()
+
+        def wait_until(happens: Callable[[float], object], asking: threading.Thread | None = None) -> None:
+            for seconds in (min(limit, _SHORT), limit) if was_away else (limit,):
+                if happens(max(0.0, began + seconds - time.monotonic())):
+                    return
+                if seconds == limit or self._is_away():  # it connects again by itself
+                    refused = self._too_long(seconds, searching=places is self._searches)
+                    refused.asking = asking
+                    raise refused
+
+        wait_until(lambda seconds: places.acquire(timeout=seconds))
         answer: Future[T] = Future()
 
         def run() -> None:
@@ -80,10 +87,7 @@ class Broker:
         thread = threading.Thread(target=run, name="leveret-dashboard-question", daemon=True)
         self._threads.add(thread)
         thread.start()
-        if not wait([answer], max(0.0, deadline - time.monotonic())).done:
-            refused = self._too_long(limit, searching=places is self._searches)
-            refused.asking = thread
-            raise refused
+        wait_until(lambda seconds: wait([answer], seconds).done, thread)
         return answer.result()
 
     def ask_apart[T](self, question: Callable[[Client], T], patience: float) -> T:
@@ -114,6 +118,9 @@ class Broker:
     def store_outage(self) -> str:
         """Return what is wrong if only the store next to the broker is away."""
         return store_outage(self._connection.connected)
+
+    def _is_away(self) -> bool:
+        return self._state()[0] in _AWAY and not self.store_outage()
 
     def _state(self) -> tuple[str, str]:
         """Return the state of the connection, and readable details."""
