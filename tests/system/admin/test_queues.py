@@ -2,8 +2,17 @@
 
 from __future__ import annotations
 
+import threading
+import uuid
+
 import leveret
-from support.processes import until
+import pytest
+from leveret import _core
+from leveret._admin.jobs.lookup import look_up
+from leveret._admin.queues.listing import known_queues
+from leveret._base.queue_names import is_ordered
+from leveret._tasks.publishing import connection_of
+from support.processes import PATIENCE, until
 
 
 def test_an_app_sees_jobs_of_high_priority_and_the_queues_that_workers_read(broker):
@@ -18,3 +27,43 @@ def test_an_app_sees_jobs_of_high_priority_and_the_queues_that_workers_read(brok
             until(lambda: other in [queue.name for queue in app.queues()], "the worker has reported")
             ready = {queue.name: queue.ready for queue in app.queues()}
     assert (ready[broker.queue], ready[f"{broker.queue}.priority.high"]) == (1, 1)
+
+
+class Watched:
+    """A client that notes its questions. It counts no ordered queue before it has been asked for all of them."""
+
+    def __init__(self, client):
+        self._client = client
+        self._together = threading.Barrier(_core.ordered_shards)
+        self.counted = []
+
+    def __getattr__(self, name):
+        return getattr(self._client, name)
+
+    def stats(self, queue):
+        self.counted.append(queue)
+        if is_ordered(queue):
+            self._together.wait(PATIENCE)
+        return self._client.stats(queue)
+
+
+@pytest.mark.parametrize(
+    "ask",
+    [
+        known_queues,
+        lambda client: known_queues(client, ["default"]),
+        lambda client: look_up(client, "never-sent"),
+    ],
+    ids=["all queues", "a named queue", "a job"],
+)
+def test_rabbitmq_is_asked_once_for_each_part_of_a_queue_and_for_the_ordered_ones_together(node, ask):
+    with leveret.App(node.add_vhost(uuid.uuid4().hex)) as app:
+        app.task(name="plain")(lambda: None).options(priority="high").send()
+        app.task(name="ordered", ordered=True, key="key")(lambda key: key)
+        with app.worker():
+            until(lambda: sum(is_ordered(queue.name) for queue in app.queues()) == _core.ordered_shards, "all parts")
+            watched = Watched(connection_of(app).client())
+            ask(watched)
+    assert {"default", "default.priority.high"} < {*watched.counted}
+    assert sum(map(is_ordered, watched.counted)) == _core.ordered_shards
+    assert len(watched.counted) == len({*watched.counted})

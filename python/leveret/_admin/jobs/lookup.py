@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from contextlib import suppress
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import msgspec
@@ -26,7 +27,7 @@ from leveret._jobs.wanted import described
 from leveret._workflows.children.descendants import generations
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from leveret._core import Client, JobView
 
@@ -76,15 +77,21 @@ def look_up(
             a record. `thorough` reads them also in queues whose statistics show none, which may lag for a moment.
             Each such queue takes a few tenths of a second.
     """
+
+    @cache
+    def queues(own: str) -> list[QueueStats]:
+        return _queues(client, queue or own)
+
     # The broker stores an id that the application chose as order-17/1, and ids of other programs unchanged.
-    found = _look_up(client, id_ if has_place(id_) else f"{id_}/1", queue, effort)
+    found = _look_up(client, id_ if has_place(id_) else f"{id_}/1", effort, queues)
     if found.job is not None or has_place(id_) or found.view.erased:
         return found
-    own = _look_up(client, id_, queue, effort)
+    own = _look_up(client, id_, effort, queues)
     return found if own.job is None else own
 
 
-def _look_up(client: Client, id_: str, queue: str | None, effort: str) -> Found:
+def _look_up(client: Client, id_: str, effort: str, queues: Callable[[str], list[QueueStats]]) -> Found:
+    """Look for exactly this id. `queues` gets the job's queue, and returns those whose dead jobs are searched."""
     quick, can = effort == "quick", client.abilities()
     escaped = {json.dumps(id_, ensure_ascii=each)[1:-1] for each in (True, False)} - {id_}
     view = client.look_up(id_, quick=quick, lines=True, counts=not quick, spellings=[*escaped])
@@ -97,7 +104,7 @@ def _look_up(client: Client, id_: str, queue: str | None, effort: str) -> Found:
     may_be_dead = view.state == "dead" or not (can.keeps_results and (quick or view.state == "running"))
     if not can.shows_waiting_jobs and may_be_dead and not (message or view.state in FINAL or view.erased):
         is_sure = effort == "thorough" or view.state == "dead"
-        dead = _dead(client, [stats for stats in _queues(client, queue or view.queue) if is_sure or stats.dead], id_)
+        dead = _dead(client, [stats for stats in queues(view.queue) if is_sure or stats.dead], id_)
         if dead is not None and (view.state == "dead" or dead.since >= (sent(view.sent_in) or 0)):
             return Found(dead, None, view)
     return Found(_job_in(view, message), message, view)
@@ -222,7 +229,7 @@ def _cancellable(client: Client, id_: str) -> str:
     if client.look_up(f"{id_}/1", starts=False).traced:  # a store notes each send with a chosen id
         return f"{id_}/1"
     if client.abilities().shows_waiting_jobs:
-        _, message, view = _look_up(client, id_, None, "normal")
+        _, message, view = _look_up(client, id_, "normal", partial(_queues, client))
         if message is not None and b"\n" not in message.data.strip() and not view.held:
             return f"{message.id}/1"
         if view.state == "unknown" and not view.cut_short:

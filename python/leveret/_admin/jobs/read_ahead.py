@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import threading
 from typing import TYPE_CHECKING, Any, cast
 
+from leveret._admin.at_once import AT_ONCE, at_once
 from leveret._admin.queues.listing import QueueStats, has_some
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from leveret._core import Client
-
-_AT_ONCE = 16
 
 
 def ahead(client: Client, queues: Sequence[QueueStats]) -> Client:
@@ -50,23 +48,9 @@ class _Ahead:
     def _ask(self, queue: str, ask: Callable[[str], Any]) -> Any:
         if queue in self._names and queue not in self._found:
             at = self._names.index(queue)
-            self._read(self._names[at : at + _AT_ONCE], ask)
-            del self._names[: at + _AT_ONCE]
+            self._found.update(at_once(ask, self._names[at : at + AT_ONCE]))
+            del self._names[: at + AT_ONCE]
         found = self._found.pop(queue, None)
         if isinstance(found, Exception):
             raise found
         return ask(queue) if found is None else found
-
-    def _read(self, names: list[str], ask: Callable[[str], Any]) -> None:
-        def read(name: str) -> None:
-            try:
-                self._found[name] = ask(name)
-            except Exception as error:  # noqa: BLE001 - raised when the page is asked for
-                self._found[name] = error
-
-        # Not a pool: Python would wait for its threads at exit, and the broker may never answer.
-        threads = [threading.Thread(target=read, args=(name,), daemon=True) for name in names]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()

@@ -5,11 +5,13 @@ from __future__ import annotations
 import time
 from dataclasses import dataclass, replace
 from difflib import get_close_matches
-from itertools import count, takewhile
+from functools import partial
+from itertools import chain, count, takewhile
 from typing import TYPE_CHECKING, Any
 
 from leveret import _core
 from leveret._admin.actions.pauses import paused_queues
+from leveret._admin.at_once import at_once
 from leveret._admin.jobs.stored import browse, sent
 from leveret._admin.queues.notes import notes_of
 from leveret._admin.queues.stats import QueueStats as QueueStats  # noqa: PLC0414 - others import it from here
@@ -30,7 +32,7 @@ from leveret._base.queue_names import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Container, Iterable, Mapping
 
     from leveret._core import Client
     from leveret._structs import QueueCounts
@@ -116,41 +118,56 @@ def known_queues(client: Client, named: Iterable[str] = (), *, likely: Iterable[
         return [stats for stats in stats_of(client, "") if stats.dead or not is_notice(stats.name)]
     # Show the queues that tasks have by default, and those that workers take from.
     read = dict.fromkeys(queue for worker in workers(client) for queue in worker.main_queues)
-    found: list[QueueStats] = []
     asked = dict.fromkeys(["default", "native", *read], _SOON) | dict.fromkeys(likely, 0.0)
     notes = notes_of(client)
-    strict = {main_queue(part) for part in notes.existing() if STRICT in part}  # their senders create no main queue
-    for name, again in asked.items():
-        if (there := maybe(client, name, again, is_read=name in read)) or name in strict:
-            found += [*there, *_all_beside(client, name)]
     # Also those that still have jobs although their workers have stopped, or have other tasks by now.
-    for name in notes.declared():
-        if name not in asked and not is_notice(name) and (there := maybe(client, name)):
-            there += _all_beside(client, name)
-            found += [] if all(stats.is_empty for stats in there) else there
+    earlier = {name: _AGAIN for name in notes.declared() if name not in asked and not is_notice(name)}
+    there = {stats.name: [stats] for stats in maybe_each(client, asked | earlier, read)}
+    strict = {main_queue(part) for part in notes.existing() if STRICT in part}  # their senders create no main queue
+    found: list[QueueStats] = []
+    for name in asked | earlier:
+        if name in there or (name in asked and name in strict):
+            parts = [*there.get(name, []), *_all_beside(client, name)]
+            found += parts if name in asked or not all(stats.is_empty for stats in parts) else []
     return found
 
 
 def maybe(client: Client, name: str, again: float = _AGAIN, *, is_read: bool = False) -> list[QueueStats]:
-    """Return the statistics of a queue, or an empty list if it does not exist.
+    """Return the statistics of a queue, or an empty list if it does not exist. See `maybe_each`."""
+    return maybe_each(client, {name: again}, [name] if is_read else [])
+
+
+def maybe_each(client: Client, queues: Mapping[str, float], read: Container[str] = ()) -> list[QueueStats]:
+    """Return the statistics of those queues that exist.
 
     RabbitMQ logs an error for each request for a missing queue, so there is none if the notes rule the queue out.
-    That a worker says it `is_read` counts for more. A missing queue is asked for `again` after so many seconds.
+
+    Args:
+        client: The connection.
+        queues: By queue, the seconds after which to ask for it again if it is missing.
+        read: Those that workers say they read, which counts for more than the notes.
     """
     if client.abilities().lists_queues:
-        return _if_there(client, name)
-    notes = notes_of(client)
-    if notes and not is_read:
-        if notes.rule_out(name):
-            return []
-        again = again and _UNLESS_NOTED
-    asked, now, revision = (client.where(), name), time.monotonic(), notes.revision_of(name)
-    missed, noted = _missing.get(asked, (now, -1))
-    if noted == revision and now - missed < again:
-        return []
-    found = _if_there(client, name)
-    if not found:
-        _missing[asked] = now, revision
+        return [stats for name in queues for stats in _if_there(client, name)]
+    notes, where, now = notes_of(client), client.where(), time.monotonic()
+    revisions = {name: notes.revision_of(name) for name in queues}
+
+    def is_due(name: str) -> bool:
+        again = queues[name]
+        if notes and name not in read:
+            if notes.rule_out(name):
+                return False
+            again = again and _UNLESS_NOTED
+        missed, noted = _missing.get((where, name), (now, -1))
+        return noted != revisions[name] or now - missed >= again
+
+    found: list[QueueStats] = []
+    for name, answer in at_once(partial(_if_there, client), filter(is_due, queues)):
+        if isinstance(answer, Exception):
+            raise answer
+        if not answer:
+            _missing[where, name] = now, revisions[name]
+        found += answer
     return found
 
 
@@ -233,29 +250,25 @@ def check_exists(client: Client, name: str) -> list[QueueStats]:
     raise NotFound(f'there is no queue "{name}" at {client.where()}; {remedy}')
 
 
-def shards(client: Client, name: str) -> list[str]:
-    """Return the queues that a queue is spread over, itself first. Raises NotFound if there is no such queue."""
-    check_exists(client, name)
-    others = (_core.shard_queue(name, shard) for shard in count(1))
-    return [name, *takewhile(lambda other: maybe(client, other), others)]
-
-
 def side_queues(client: Client, name: str) -> list[str]:
     """Return the queues in which the limited, urgent, unimportant and large jobs of a queue wait, if there are any."""
+    return [stats.name for stats in _side(client, name)]
+
+
+def _side(client: Client, name: str) -> list[QueueStats]:
     at_gates = [permit_queue(name), permit_queue(priority_queue(name, "high")), name + STRICT]
     names = at_gates if client.abilities().keeps_gates else []
     names += [priority_queue(name, priority) for priority in ("high", "low")]
     names += [large_queue(each) for each in (name, *names)]
-    found = [stats.name for one in names for stats in maybe(client, one)]
-    suspects = maybe(client, suspects_queue(name + STRICT)) if any(STRICT in one for one in found) else []
-    return [*found, *(stats.name for stats in suspects)]
+    found = maybe_each(client, dict.fromkeys(names, _AGAIN))
+    suspects = maybe(client, suspects_queue(name + STRICT)) if any(STRICT in stats.name for stats in found) else []
+    return [*found, *suspects]
 
 
 def _all_beside(client: Client, name: str) -> list[QueueStats]:
     """Return the statistics of all other queues that belong to a queue."""
     # Their dead jobs are in the main queue.
-    side = [replace(stats, dead=0) for one in side_queues(client, name) for stats in stats_of(client, one)]
-    return [*side, *beside(client, name)]
+    return [*(replace(stats, dead=0) for stats in _side(client, name)), *beside(client, name)]
 
 
 def family(client: Client, name: str) -> list[str]:
@@ -264,15 +277,14 @@ def family(client: Client, name: str) -> list[str]:
     Raises NotFound if there is no such queue.
     """
     name = without_suspects(name)
+    check_exists(client, name)
     return [name, *(stats.name for stats in beside(client, name))]
 
 
 def beside(client: Client, name: str) -> list[QueueStats]:
-    """Return the statistics of a queue's other shards and its ordered queues. Raises NotFound as `shards` does.
-
-    Shards are numbered without gaps.
-    """
-    return [*(stats for one in shards(client, name)[1:] for stats in stats_of(client, one)), *_ordered(client, name)]
+    """Return the statistics of a queue's other shards, which are numbered without gaps, and of its ordered queues."""
+    shards = takewhile(bool, (maybe(client, _core.shard_queue(name, shard)) for shard in count(1)))
+    return [*chain.from_iterable(shards), *_ordered(client, name)]
 
 
 def _ordered(client: Client, name: str) -> list[QueueStats]:
@@ -283,4 +295,4 @@ def _ordered(client: Client, name: str) -> list[QueueStats]:
         names = [one for one in names if one in there]
     elif not (any(map(notes_of(client).revision_of, names)) or maybe(client, names[0])):
         return []
-    return [stats for one in names for stats in maybe(client, one)]
+    return maybe_each(client, dict.fromkeys(names, _AGAIN))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -13,6 +12,7 @@ from leveret._admin.queues.listing import (
     beside,
     known_queues,
     maybe,
+    maybe_each,
     oldest_wait,
     side_queues,
     with_pauses,
@@ -20,7 +20,6 @@ from leveret._admin.queues.listing import (
 from leveret._admin.queues.notes import notes_of
 from leveret._admin.queues.stats import with_held_jobs
 from leveret._admin.queues.workers import WorkerReport, busy_readers
-from leveret._base.errors import NotFound
 from leveret._base.queue_names import as_reported, is_side_queue, is_suspects, main_queue
 
 if TYPE_CHECKING:
@@ -71,15 +70,14 @@ class Queues:
                 self._parts[name] = _parts(client, name)
                 wait = _AGAIN if self._parts[name] else wait
                 self._asked[name] = now + wait, min(2 * wait, _AGAIN), revision
-        return [stats for parts in self._parts.values() for part in parts for stats in maybe(client, part, _SOON)]
+        return maybe_each(client, {part: _SOON for parts in self._parts.values() for part in parts})
 
 
 def _parts(client: Client, name: str) -> list[str]:
     """Return the broker's queues that belong to one of a user's; none if it is not there."""
     found = side_queues(client, name)
-    with suppress(NotFound):
-        if maybe(client, name, _SOON):
-            found += [name, *(stats.name for stats in beside(client, name))]
+    if maybe(client, name, _SOON):
+        found += [name, *(stats.name for stats in beside(client, name))]
     return found
 
 
