@@ -8,9 +8,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from leveret._admin.jobs.calls import parameters_of
-from leveret._admin.jobs.diagnose import why
+from leveret._admin.jobs.diagnose import why_of
 from leveret._admin.jobs.learned import learned_by
-from leveret._admin.jobs.lookup import Details, find_job, look_up
+from leveret._admin.jobs.lookup import Details, details_of, find_job, look_up
 from leveret._admin.jobs.result_cap import read_cap
 from leveret._admin.jobs.steps import KeptStep, children_of, having_steps, steps_of
 from leveret._admin.jobs.stored import Attempt, Job, sent
@@ -128,14 +128,16 @@ class Data:
         id_, queue = _job_of(query, "job")
 
         def ask(client: Client) -> tuple[Details, str | None, dict[str, Any]]:
+            found = look_up(client, id_, queue, effort="thorough")
+            why = partial(why_of, client, found, queue, discreet=bool(self._hiding))
             try:
-                details = find_job(client, id_, queue)
+                details = details_of(client, id_, found)
             except NotFound as error:
                 if client.abilities().shows_waiting_jobs:
                     raise
-                raise NotFound(f"{error}. {why(client, id_, queue, discreet=bool(self._hiding))}") from None
+                raise NotFound(f"{error}. {why()}") from None
             is_done = details.job.state == "succeeded" and "ended_error" not in (details.more or {})
-            reason = None if is_done else why(client, id_, queue, discreet=bool(self._hiding))
+            reason = None if is_done else why()
             related = self._hiding.related()
             details = details._replace(parent=details.parent and self._id_of(client, details.parent, related))
             return details, reason, self._learned(client, details, related)

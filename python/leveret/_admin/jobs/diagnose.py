@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from leveret import _core
 from leveret._admin.actions.pauses import paused_queues
-from leveret._admin.jobs.lookup import CUT_SHORT, hook_errors, look_up
+from leveret._admin.jobs.lookup import CUT_SHORT, Found, hook_errors, look_up
 from leveret._admin.jobs.result_cap import with_drops
 from leveret._admin.jobs.steps import group_at, name_of_wait, unfinished_child
 from leveret._admin.jobs.stored import NEVER, Job, messages
@@ -128,8 +128,12 @@ def why(
         discreet: Leave out what may show arguments: the key of a limit, the reason of a child, other jobs' chosen ids.
         depth: How many generations of children to follow.
     """
-    job_id = with_slash(job_id)
-    job, message, view = look_up(client, job_id, queue)
+    return why_of(client, look_up(client, with_slash(job_id), queue), queue, discreet=discreet, depth=depth)
+
+
+def why_of(client: Client, found: Found, queue: str | None, *, discreet: bool, depth: int = _DEPTH) -> str | None:
+    """Like `why`, for a job that has been looked up."""
+    job, message, view = found
     if job is not None and job.state in FINISHED:
         end, hooks = _of_ended(client, job), [*map(_of_hook, hook_errors(client, view))]
         return " ".join([end or "It has succeeded.", *hooks]) if hooks else end

@@ -134,8 +134,13 @@ def _plain(result: bytes) -> Any:
 
 def find_job(client: Client, id_: str, queue: str | None = None) -> Details:
     """Return all that the broker has of a job, after a thorough `look_up`. Raises NotFound if nothing is there."""
+    return details_of(client, id_, look_up(client, id_, queue, effort="thorough"))
+
+
+def details_of(client: Client, id_: str, looked_up: Found) -> Details:
+    """Like `find_job`, for a job that has been looked up."""
     can = client.abilities()
-    found, message, view = look_up(client, id_, queue, effort="thorough")
+    found, message, view = looked_up
     more: dict[str, Any] = {"error": view.interrupted} if view.state == "cancelled" and view.interrupted else {}
     if isinstance(found, Job) and found.state == "running" and message is None:
         more = {"task": found.task, "worker": view.worker, "started": view.reported_start or view.started}
