@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
 AT_ONCE = 16
-"""Each question needs a channel or two of the connection."""
+"""Each question needs channels of the connection, of which a broker may allow few."""
 
 
 def at_once[T](ask: Callable[[str], T], queues: Iterable[str]) -> Iterator[tuple[str, T | Exception]]:
