@@ -9,12 +9,9 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-AT_ONCE = 16
-"""Each question needs channels of the connection, of which a broker may allow few."""
 
-
-def at_once[T](ask: Callable[[str], T], queues: Iterable[str]) -> Iterator[tuple[str, T | Exception]]:
-    """Yield each queue with its answer, or with what `ask` has raised. It asks the next ones when they are needed."""
+def at_once[T](ask: Callable[[str], T], queues: Iterable[str], most: int) -> Iterator[tuple[str, T | Exception]]:
+    """Yield each queue with its answer, or with what `ask` has raised. It asks about `most` at a time, on demand."""
     answers: dict[str, T | Exception] = {}
 
     def answer(queue: str) -> None:
@@ -23,7 +20,7 @@ def at_once[T](ask: Callable[[str], T], queues: Iterable[str]) -> Iterator[tuple
         except Exception as error:  # noqa: BLE001 - the caller raises it
             answers[queue] = error
 
-    for some in batched(queues, AT_ONCE, strict=False):
+    for some in batched(queues, most, strict=False):
         # Not a pool: Python would wait for its threads at exit, and the broker may never answer.
         threads = [threading.Thread(target=answer, args=(queue,), daemon=True) for queue in some[1:]]
         for thread in threads:

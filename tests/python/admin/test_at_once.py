@@ -2,8 +2,10 @@
 
 import threading
 
-from leveret._admin.at_once import AT_ONCE, at_once
+from leveret._admin.at_once import at_once
 from support.processes import PATIENCE
+
+AT_ONCE = 16
 
 
 def test_more_queues_than_fit_are_asked_in_turns_and_one_failure_stays_its_own():
@@ -17,7 +19,7 @@ def test_more_queues_than_fit_are_asked_in_turns_and_one_failure_stays_its_own()
             raise broken
         return queue.upper()
 
-    answers = at_once(ask, queues)
+    answers = at_once(ask, queues, AT_ONCE)
     first = next(answers)
     assert sorted(asked) == sorted(queues[:AT_ONCE])
     assert [first, *answers] == [(queue, broken if queue == queues[AT_ONCE] else queue.upper()) for queue in queues]

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import struct
 import threading
+import time
 import uuid
 
 import leveret
 import pytest
 from leveret import _core
 from leveret._admin.jobs.lookup import look_up
-from leveret._admin.queues.listing import known_queues
+from leveret._admin.queues.listing import AT_ONCE, known_queues
 from leveret._base.queue_names import is_ordered
 from leveret._tasks.publishing import connection_of
+from support.amqp_proxy import AmqpProxy
 from support.processes import PATIENCE, until
+
+TUNE, CHANNEL_OPENED = (10, 30), (20, 11)
 
 
 def test_an_app_sees_jobs_of_high_priority_and_the_queues_that_workers_read(broker):
@@ -30,11 +35,11 @@ def test_an_app_sees_jobs_of_high_priority_and_the_queues_that_workers_read(brok
 
 
 class Watched:
-    """A client that notes its questions. It counts no ordered queue before it has been asked for all of them."""
+    """A client that notes its questions. It counts an ordered queue only together with others."""
 
     def __init__(self, client):
         self._client = client
-        self._together = threading.Barrier(_core.ordered_shards)
+        self._together = threading.Barrier(AT_ONCE)
         self.counted = []
 
     def __getattr__(self, name):
@@ -67,3 +72,19 @@ def test_rabbitmq_is_asked_once_for_each_part_of_a_queue_and_for_the_ordered_one
     assert {"default", "default.priority.high"} < {*watched.counted}
     assert sum(map(is_ordered, watched.counted)) == _core.ordered_shards
     assert len(watched.counted) == len({*watched.counted})
+
+
+def test_queues_are_counted_on_a_rabbitmq_that_allows_fewer_channels_than_they_have_parts(node):
+    def offer_few_channels(frame, send):
+        if frame.method == TUNE:
+            frame = frame._replace(payload=frame.payload[:4] + struct.pack(">H", 12) + frame.payload[6:])
+        if frame.method == CHANNEL_OPENED:
+            time.sleep(0.01)  # a slow network, so that the questions overlap
+        send(frame)
+
+    vhost = uuid.uuid4().hex
+    with leveret.App(node.add_vhost(vhost)) as app, AmqpProxy(node, offer_few_channels) as proxy:
+        app.task(name="ordered", ordered=True, key="key")(lambda key: key)
+        with app.worker(), leveret.App(proxy.url + vhost) as other:
+            until(lambda: len(other.queues()) == 1 + _core.ordered_shards, "all parts are counted")
+            assert list(other.jobs(state="dead")) == []

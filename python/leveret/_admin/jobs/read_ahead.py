@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, cast
 
-from leveret._admin.at_once import AT_ONCE, at_once
+from leveret._admin.at_once import at_once
 from leveret._admin.queues.listing import QueueStats, has_some
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from leveret._core import Client
+
+_AT_ONCE = 16
 
 
 def ahead(client: Client, queues: Sequence[QueueStats]) -> Client:
@@ -48,8 +50,8 @@ class _Ahead:
     def _ask(self, queue: str, ask: Callable[[str], Any]) -> Any:
         if queue in self._names and queue not in self._found:
             at = self._names.index(queue)
-            self._found.update(at_once(ask, self._names[at : at + AT_ONCE]))
-            del self._names[: at + AT_ONCE]
+            self._found.update(at_once(ask, self._names[at : at + _AT_ONCE], _AT_ONCE))
+            del self._names[: at + _AT_ONCE]
         found = self._found.pop(queue, None)
         if isinstance(found, Exception):
             raise found

@@ -40,6 +40,9 @@ if TYPE_CHECKING:
 _NAMED = 10
 """Queues named in an error."""
 
+AT_ONCE = 4
+"""Queues that RabbitMQ counts at the same time. Each takes a channel while the one before may still be closing."""
+
 _HELD = 100
 """Messages of workers that are read to tell how long their jobs have waited."""
 
@@ -162,7 +165,7 @@ def maybe_each(client: Client, queues: Mapping[str, float], read: Container[str]
         return noted != revisions[name] or now - missed >= again
 
     found: list[QueueStats] = []
-    for name, answer in at_once(partial(_if_there, client), filter(is_due, queues)):
+    for name, answer in at_once(partial(_if_there, client), filter(is_due, queues), AT_ONCE):
         if isinstance(answer, Exception):
             raise answer
         if not answer:
