@@ -148,8 +148,9 @@ def remaining(lines, url):
     queues = {line["fields"]["queue"]: line["fields"] for line in declarations if line["call"] == "queue_declare"}
     streams = {name for name, fields in queues.items() if fields["arguments"].get("x-queue-type") == "stream"}
     deleted, stored = set(), Counter()
-    with pika.BlockingConnection(pika.URLParameters(url)) as connection:
-        for queue in queues.keys() - streams:
+    for queue in queues.keys() - streams:
+        # pika raises a channel's error again at later calls of its connection.
+        with pika.BlockingConnection(pika.URLParameters(url)) as connection:
             channel = connection.channel()
             try:
                 count = channel.queue_declare(queue, passive=True).method.message_count
@@ -157,6 +158,7 @@ def remaining(lines, url):
                 deleted.add(queue)
                 continue
             stored.update(properties.message_id for _, properties, _ in islice(channel.consume(queue), count))
+    with pika.BlockingConnection(pika.URLParameters(url)) as connection:
         for stream in streams.difference(SHORT_LIVED):
             stored.update(properties.message_id for properties in read_stream(connection, stream))
     kept = [line for line in declarations if line["fields"].get("queue") not in deleted]

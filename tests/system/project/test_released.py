@@ -112,7 +112,7 @@ def vhost(node):
 
 
 def test_the_releases_are_kept() -> None:
-    assert {"e3af0a2", "9ff0434", "eaf83f5", "12d7042", "2fe2a03", "edc07ad"} <= set(RELEASES)
+    assert {"e3af0a2", "9ff0434", "eaf83f5", "12d7042", "2fe2a03", "edc07ad", "12d62ddb"} <= set(RELEASES)
 
 
 @every_release
