@@ -24,27 +24,13 @@ constexpr std::uint64_t kSafeFrames = 24;
 // Calls `then` when the broker has written the commands that its queues have now, or if it refuses to tell.
 //
 // Every request that waits for the disk changes its queue. But all quorum queues of a server write to one log, in
-// order. So this purges a temporary queue.
-void await_disk(operations& ops, const std::string& temporary, const std::function<void()>& then) {
-  const auto remove = [temporary, then](operation& op) {
-    amqp_queue_delete_t method{};
-    method.queue = as_bytes(temporary);
-    op.call(AMQP_QUEUE_DELETE_METHOD, &method, [&op, then](const call_result&) {
-      op.finish();
-      then();
-    });
-  };
-  const auto purge = [temporary, remove](operation& op) {
-    amqp_queue_purge_t method{};
-    method.queue = as_bytes(temporary);
-    op.call(AMQP_QUEUE_PURGE_METHOD, &method,
-            [&op, remove](const call_result& r) { r.done() ? remove(op) : op.refuse(errc::refused, r); });
-  };
-  const auto declare = [temporary, purge](operation& op) {
-    op.declare(declaration::full(temporary, 0),
-               [&op, purge](const call_result& r) { r.done() ? purge(op) : op.refuse(errc::refused, r); });
-  };
-  ops.run("wait for the broker's disk", declare, [then](const failure&) { then(); });
+// order. So this purges a queue that is always empty. That queue stays, because a server never forgets the name of a
+// quorum queue, and may crash if one is deleted just after its start.
+void await_disk(operations& ops, const std::function<void()>& then) {
+  declare_queue(ops, kDisk, {}, [&ops, then](const found_queue& found, const maybe_failure& why) {
+    if (why || !found.can_be_read) return then();
+    purge_queue(ops, kDisk, [then](std::uint64_t, const maybe_failure&) { then(); });
+  });
 }
 
 }  // namespace
@@ -140,7 +126,7 @@ bool acknowledger::secure_acks() {
   caught_up([this, keep = of_.shared_from_this()](bool open) {
     if (!open) return;
     ++asking_;
-    await_disk(context_.ops, running_queue("closing", context_.random()), [this, keep = of_.shared_from_this()] {
+    await_disk(context_.ops, [this, keep = of_.shared_from_this()] {
       --asking_;
       caught_up();
     });

@@ -156,7 +156,7 @@ namespace {
 bool is_there(const call_result& r) { return r.done() || (r.code == AMQP_PRECONDITION_FAILED && !is_queue_limit(r)); }
 
 /// Whether one program may consume the queue while another one creates it.
-bool is_shared(std::string_view queue) { return has_dead_queue(queue) || is_ordered_members_queue(queue); }
+bool is_shared(std::string_view queue) { return has_dead_queue(queue) || is_empty_queue(queue); }
 
 struct declare_state {
   std::string queue;

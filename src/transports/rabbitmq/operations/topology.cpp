@@ -17,8 +17,10 @@ std::string running_queue(std::string_view queue, std::uint64_t worker) {
 
 std::string lock_queue(std::string_view dead) { return std::string(kLockPrefix).append(without_dead(dead)); }
 
+bool is_empty_queue(std::string_view queue) { return is_ordered_members_queue(queue) || queue == kDisk; }
+
 bool has_dead_queue(std::string_view queue) {
-  return !is_dead_queue(queue) && !is_ordered_members_queue(queue) && !begins_with(queue, kReplyPrefix) &&
+  return !is_dead_queue(queue) && !is_empty_queue(queue) && !begins_with(queue, kReplyPrefix) &&
          !begins_with(queue, kRunningPrefix);
 }
 
@@ -32,7 +34,7 @@ declaration declaration::full(std::string queue, std::int64_t reply_expires_ms) 
   const kind k = begins_with(queue, kRunningPrefix) ? kind::running
                  : is_dead_queue(queue)             ? kind::dead
                  : begins_with(queue, kReplyPrefix) ? kind::reply
-                 : is_ordered_members_queue(queue)  ? kind::members
+                 : is_empty_queue(queue)            ? kind::empty
                                                     : kind::work;
   return {k, std::move(queue), reply_expires_ms};
 }
@@ -52,7 +54,7 @@ amqp_queue_declare_t* declaration::method() {
   arguments_.text("x-queue-type", classic ? "classic" : "quorum");
   switch (kind_) {
     case kind::passive:
-    case kind::members:
+    case kind::empty:
       break;
     case kind::lock:
       arguments_.integer("x-expires", kLockExpires);

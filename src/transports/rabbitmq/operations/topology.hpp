@@ -44,6 +44,7 @@ inline constexpr const char* kRunningPrefix = "leveret.running.";
 inline constexpr std::int64_t kRunningKept = 10'000;
 inline constexpr std::int64_t kRunningExpires = 3'600'000;
 inline constexpr std::int64_t kRunningLongest = 30LL * 86'400'000;
+inline constexpr const char* kDisk = "leveret.disk";  ///< see acknowledger.cpp
 inline constexpr const char* kLockPrefix = "leveret.lock.";
 inline constexpr std::int64_t kLockExpires = 5'000;  ///< milliseconds for which an unused lock's queue stays
 inline constexpr const char* kReplyPrefix = "leveret.reply.";
@@ -55,6 +56,8 @@ inline constexpr std::int64_t kReplyBytes = 1 << 30;  ///< beyond this, the olde
 [[nodiscard]] std::string running_queue(std::string_view queue, std::uint64_t worker);
 /// The queue that is the lock of a dead queue (dead_lock.cpp).
 [[nodiscard]] std::string lock_queue(std::string_view dead);
+/// Whether it is a quorum queue that all programs share, and that never has a message.
+[[nodiscard]] bool is_empty_queue(std::string_view queue);
 /// Whether the queue has a dead queue, as queues for jobs do.
 [[nodiscard]] bool has_dead_queue(std::string_view queue);
 [[nodiscard]] std::string delay_name(std::uint32_t level);
@@ -75,7 +78,7 @@ class declaration {
   [[nodiscard]] amqp_queue_declare_t* method();
 
  private:
-  enum class kind { passive, work, members, dead, reply, level, running, lock };
+  enum class kind { passive, work, empty, dead, reply, level, running, lock };
   declaration(kind k, std::string queue, std::int64_t number) : kind_(k), queue_(std::move(queue)), number_(number) {}
 
   kind kind_;
