@@ -105,7 +105,7 @@ void connection::arm_heartbeat() {
 }
 
 std::shared_ptr<channel> connection::open_channel(std::weak_ptr<channel_events> events) {
-  if (state_ != state::open) return nullptr;
+  if (state_ != state::open || channels_.size() >= channel_max_) return nullptr;
   for (std::uint32_t tries = 0; tries < channel_max_; ++tries) {
     const std::uint16_t id = next_channel_;
     next_channel_ = id >= channel_max_ ? std::uint16_t{1} : static_cast<std::uint16_t>(id + 1);

@@ -1,8 +1,15 @@
 #include "transports/rabbitmq/amqp/link.hpp"
 
+#include <algorithm>
+
 #include "transports/refused_login.hpp"
 
 namespace leveret::core::rabbitmq {
+namespace {
+
+constexpr std::chrono::seconds kFurtherAgain{1};
+
+}  // namespace
 
 link::link(reactor& r, std::vector<endpoint> servers, const transport_limits& lim, random_source random,
            std::string purpose)
@@ -62,6 +69,42 @@ void link::connect() {
   connection_->open(std::move(e));
 }
 
+std::shared_ptr<channel> link::open_channel(const std::weak_ptr<channel_events>& events) {
+  if (!up_ || !connection_->is_open()) return nullptr;
+  if (auto opened = connection_->open_channel(events)) return opened;
+  for (const auto& further : further_) {
+    if (!further->is_open()) return nullptr;
+    if (auto opened = further->open_channel(events)) return opened;
+  }
+  if (out_of_channels_.empty()) connect_further();
+  return nullptr;
+}
+
+void link::connect_further() {
+  const auto attempt = std::make_shared<connection>(reactor_, servers_[at_], limits_, purpose_);
+  further_.push_back(attempt);
+  const auto is_open = std::make_shared<bool>(false);
+  reactor_.after(limits_.connect_timeout, [this, is_open, weak = std::weak_ptr(attempt)] {
+    if (const auto late = weak.lock(); late && !*is_open) {
+      late->cut("no answer within " + std::to_string(limits_.connect_timeout.count()) + " ms");
+    }
+  });
+  connection::events e;
+  e.on_open = [is_open] { *is_open = true; };
+  e.on_lost = [this, is_open, which = attempt.get()](const failure& why) { lost_further(which, *is_open, why); };
+  attempt->open(std::move(e));
+}
+
+void link::lost_further(const connection* which, bool was_open, const failure& why) {
+  const auto found = std::find_if(further_.begin(), further_.end(), [&](const auto& c) { return c.get() == which; });
+  reactor_.at_round_end([old = std::move(*found)] {});  // one of its functions has called this one
+  further_.erase(found);
+  if (!up_ || closing_) return;
+  if (was_open) return connection_->cut(why.text);
+  out_of_channels_ = "all channels of the connection are in use, and a further connection has failed: " + why.text;
+  reactor_.after(kFurtherAgain, [this] { out_of_channels_.clear(); });
+}
+
 void link::watch() {
   if (servers_.size() == 1) return;
   timer_ = reactor_.after(limits_.heartbeat, [this] {
@@ -86,6 +129,9 @@ void link::lost(failure why) {
   const bool was_up = up_;
   up_ = false;
   blocked_ = false;
+  if (!closing_) {
+    for (const auto& further : std::vector(further_)) further->cut(why.text);
+  }
   const std::string there = servers_[at_].where();
   detail_ = servers_.size() > 1 ? there + ": " + why.text : why.text;
   const bool is_refused = connection_->refused() != refusal::none;
@@ -130,6 +176,7 @@ void link::lost(failure why) {
 void link::close() {
   if (closing_) return;
   closing_ = true;
+  for (const auto& further : std::vector(further_)) further->close();
   if (connection_) {
     connection_->close();
   } else {
@@ -139,6 +186,7 @@ void link::close() {
 
 void link::cut() {
   closing_ = true;
+  for (const auto& further : std::vector(further_)) further->cut("closed");
   if (connection_) {
     connection_->cut("closed");
   } else {

@@ -5,8 +5,12 @@
 /// A server that is cut off from its cluster may still accept clients without being able to serve them. With Khepri,
 /// the default since RabbitMQ 4.2, nothing pauses such a server. So if the users of a link get no answers, the link
 /// moves to another server.
+///
+/// A connection has a limited number of channels: 256 from RabbitMQ 4.4.1 on. If they are all in use, the link opens
+/// further connections to the same server. To its users they are one connection: if one is lost, all are.
 #pragma once
 
+#include <chrono>
 #include <functional>
 #include <memory>
 #include <string>
@@ -16,6 +20,9 @@
 #include "transports/rabbitmq/amqp/connection.hpp"
 
 namespace leveret::core::rabbitmq {
+
+/// About how long it takes to open a further connection.
+inline constexpr std::chrono::milliseconds kChannelPause{20};
 
 class link {
  public:
@@ -50,6 +57,12 @@ class link {
   /// Called whenever `state` or `detail` has changed.
   void on_change(std::function<void()> then) { on_change_ = std::move(then); }
 
+  /// Returns null without a connection, or if no channel is free. In the second case, try again after `kChannelPause`
+  /// unless `out_of_channels` has a text. Keeps only a weak pointer to `events`.
+  [[nodiscard]] std::shared_ptr<channel> open_channel(const std::weak_ptr<channel_events>& events = {});
+  /// Why the last further connection has failed, with the remedy. Empty if it has not, or will be tried again.
+  [[nodiscard]] const std::string& out_of_channels() const noexcept { return out_of_channels_; }
+
   /// Null while there is no connection.
   [[nodiscard]] connection* up() const noexcept { return up_ ? connection_.get() : nullptr; }
   [[nodiscard]] bool blocked() const noexcept { return blocked_; }
@@ -58,7 +71,7 @@ class link {
   /// Why it is not connected or is blocked, for people.
   [[nodiscard]] const std::string& detail() const noexcept { return detail_; }
   [[nodiscard]] bool needed() const noexcept { return needed_; }
-  [[nodiscard]] bool ended() const noexcept { return closing_ && !connection_; }
+  [[nodiscard]] bool ended() const noexcept { return closing_ && !connection_ && further_.empty(); }
   [[nodiscard]] const std::string& server() const noexcept { return server_; }
   [[nodiscard]] std::size_t server_count() const noexcept { return servers_.size(); }
 
@@ -72,6 +85,8 @@ class link {
 
  private:
   void connect();
+  void connect_further();
+  void lost_further(const connection* which, bool was_open, const failure& why);
   void watch();
   void lost(failure why);
   void changed() {
@@ -91,6 +106,8 @@ class link {
   std::function<void()> on_change_;
   std::vector<std::function<void(reactor::clock::time_point)>> on_refused_;
   std::shared_ptr<connection> connection_;
+  std::vector<std::shared_ptr<connection>> further_;  // the last one may not be open yet
+  std::string out_of_channels_;
   reactor::clock::time_point login_began_;
   bool needed_ = false;
   bool up_ = false;

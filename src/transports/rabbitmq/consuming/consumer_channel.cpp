@@ -26,8 +26,8 @@ void consumer_channel::count(on_counts then) {
   ask_counts(ask, sub_->state().queue, std::move(then));
 }
 
-bool consumer_channel::open(connection& on) {
-  wire_ = on.open_channel(weak_from_this());
+bool consumer_channel::open() {
+  wire_ = context_.broker.open_channel(weak_from_this());
   return wire_ != nullptr;
 }
 

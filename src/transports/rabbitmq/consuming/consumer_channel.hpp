@@ -63,8 +63,8 @@ class consumer_channel final : public channel_events, public std::enable_shared_
   /// Asks for the queue's counts on this channel, after everything that was sent on it.
   void count(on_counts then);
 
-  /// Returns false if the connection has no free channel.
-  [[nodiscard]] bool open(connection& on);
+  /// Returns false if no channel is free.
+  [[nodiscard]] bool open();
   void begin(std::uint32_t prefetch, std::function<void()> confirmed);
   void on_deliver(incoming&& message) override;
   void on_cancelled() override;

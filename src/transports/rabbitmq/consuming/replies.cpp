@@ -130,10 +130,9 @@ void replies::start(const std::shared_ptr<watch_state>& w) {
       closed(w, AMQP_ACCESS_REFUSED, why->text);
       return;
     }
-    connection* const c = link_.up();
-    if (!why && c != nullptr) w->ch = c->open_channel(w);
-    if (why || c == nullptr || !w->ch) {
-      if (c != nullptr) closed(w, AMQP_CHANNEL_ERROR, "no channel");
+    if (!why) w->ch = link_.open_channel(w);
+    if (!w->ch) {
+      if (link_.up() != nullptr) closed(w, AMQP_CHANNEL_ERROR, "no channel");
       return;
     }
     amqp_basic_qos_t qos{};
@@ -239,8 +238,7 @@ void replies::close() {
   watches_.clear();
   // No other program knows these addresses. Does not wait for the answer, because the close of the connection follows.
   // Results that still come are returned, which counts as stored.
-  connection* const c = link_.up();
-  const std::shared_ptr<channel> ch = c != nullptr && !made_.empty() ? c->open_channel() : nullptr;
+  const std::shared_ptr<channel> ch = made_.empty() ? nullptr : link_.open_channel();
   if (!ch) return;
   for (const auto& made : made_) {
     amqp_queue_delete_t method{};

@@ -75,14 +75,22 @@ void subscription::retry_later(const std::string& problem) {
 }
 
 void subscription::consume() {
-  connection* const c = context_.broker.up();
-  if (c == nullptr || is_away()) return;  // it is started again with the next connection, or window
+  if (context_.broker.up() == nullptr || is_away()) return;  // it is started again with the next connection, or window
   if (is_.ordered && come_back()) return;
   const auto ch = std::make_shared<consumer_channel>(context_, shared_from_this());
-  if (!ch->open(*c)) return retry_later(kNoChannel);
+  if (!ch->open()) return wait_for_channel();
   current_ = ch;
   all_.add_channel(ch);
   begin(ch);
+}
+
+void subscription::wait_for_channel() {
+  if (!context_.broker.out_of_channels().empty()) return retry_later(context_.broker.out_of_channels());
+  starting_ = true;
+  timer_ = context_.io.after(kChannelPause, [this, keep = shared_from_this()] {
+    starting_ = false;
+    if (!is_over()) consume();
+  });
 }
 
 // A consumer that has left without a cancel still has the queue's turn, so a new one would never get a message.

@@ -79,6 +79,7 @@ class subscription : public std::enable_shared_from_this<subscription> {
   void check_queue();
   void retry_later(const std::string& problem);
   void consume();
+  void wait_for_channel();
   [[nodiscard]] bool come_back();
   void begin(const channel_ptr& ch);
   void change_prefetch();

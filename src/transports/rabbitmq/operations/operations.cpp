@@ -28,18 +28,30 @@ void operation::publish(const std::string& queue) {
   if (!ended_ && channel_) (void)channel_->publish("", queue, {}, body(""));
 }
 
-void operation::fresh_channel(std::weak_ptr<channel_events> events) {
+void operation::fresh_channel(const std::weak_ptr<channel_events>& events) {
   ++attempt_;  // ignores late answers of the old channel
   if (channel_) channel_->close();
-  channel_ = open_channel(std::move(events));
+  channel_ = open_channel(events);
 }
 
-std::shared_ptr<channel> operation::open_channel(std::weak_ptr<channel_events> events) {
-  connection* const c = owner_->link_.up();
-  if (c == nullptr) return nullptr;
-  std::shared_ptr<channel> opened = c->open_channel(std::move(events));
-  if (!opened) fail({errc::broker_unavailable, "cannot " + what_ + ": " + kNoChannel});
-  return opened;
+std::shared_ptr<channel> operation::open_channel(const std::weak_ptr<channel_events>& events) {
+  link& broker = owner_->link_;
+  std::shared_ptr<channel> opened = broker.open_channel(events);
+  if (opened || broker.up() == nullptr) return opened;
+  if (!broker.out_of_channels().empty()) {
+    fail({errc::broker_unavailable, "cannot " + what_ + ": " + broker.out_of_channels()});
+    return nullptr;
+  }
+  ++attempt_;
+  close_channels();
+  later(kChannelPause, [](operation& op) { op.owner_->begin(op.shared_from_this()); });
+  return nullptr;
+}
+
+void operation::close_channels() {
+  if (channel_) channel_->close();
+  if (lock_) lock_->close();
+  channel_ = lock_ = nullptr;
 }
 
 void operation::refuse(errc code, const call_result& answer, const std::string& remedy) {
@@ -77,9 +89,7 @@ void operation::finish() {
   const auto self = shared_from_this();
   ended_ = true;
   owner_->reactor_.cancel(timer_);
-  if (channel_) channel_->close();
-  if (lock_) lock_->close();
-  channel_ = lock_ = nullptr;
+  close_channels();
   // `begin_` owns the function that is running now.
   owner_->reactor_.at_round_end([self] {
     self->begin_ = nullptr;
@@ -133,7 +143,7 @@ void operations::begin(const std::shared_ptr<operation>& op) {
   op->channel_ = op->lock_ = nullptr;
   op->locked_out_ = false;
   op->fresh_channel();
-  if (!op->ended_) op->begin_(*op);
+  if (op->channel_) op->begin_(*op);
 }
 
 bool operation::is_draining() const noexcept { return owner_->draining_; }

@@ -17,8 +17,6 @@
 namespace leveret::core::rabbitmq {
 
 inline constexpr std::chrono::seconds kOperationTimeout{30};
-inline constexpr const char* kNoChannel =
-    "no channel of the connection is free; give each worker fewer queues, or raise channel_max in rabbitmq.conf";
 /// Follows an error about a queue that does not answer.
 inline constexpr const char* kWithoutLeader =
     "; the queue may have no leader: start all servers, and if one crashed in the queue's first second, run "
@@ -58,7 +56,7 @@ class operation final : public std::enable_shared_from_this<operation> {
   /// Publishes an empty message through the default exchange.
   void publish(const std::string& queue);
   /// Opens a new channel, because the broker closes the channel with each refusal. `events` gets its deliveries.
-  void fresh_channel(std::weak_ptr<channel_events> events = {});
+  void fresh_channel(const std::weak_ptr<channel_events>& events = {});
   /// The permission that later calls need.
   void needs(const char* permission) { permission_ = permission; }
   /// Ends the operation with an error from the broker. `remedy` may be empty.
@@ -80,8 +78,9 @@ class operation final : public std::enable_shared_from_this<operation> {
   class locking;
   void create_announced(const std::function<void(step)>& declare, const step& then);
   void call_on(const std::shared_ptr<channel>& on, amqp_method_number_t id, void* method, step then);
-  /// Returns null without a connection, or if the operation fails because no channel is free.
-  [[nodiscard]] std::shared_ptr<channel> open_channel(std::weak_ptr<channel_events> events = {});
+  /// Returns null without a connection, or if no channel is free. Then the operation starts again, or has failed.
+  [[nodiscard]] std::shared_ptr<channel> open_channel(const std::weak_ptr<channel_events>& events = {});
+  void close_channels();
 
   operations* owner_ = nullptr;
   std::string what_;

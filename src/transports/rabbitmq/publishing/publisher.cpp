@@ -77,9 +77,7 @@ void publisher::up() {
 }
 
 void publisher::open_channel() {
-  connection* const c = link_.up();
-  if (c == nullptr) return;
-  channel_ = c->open_channel(weak_from_this());
+  channel_ = link_.open_channel(weak_from_this());
   if (!channel_) return;
   amqp_confirm_select_t select{};
   channel_->call(AMQP_CONFIRM_SELECT_METHOD, &select, nullptr);

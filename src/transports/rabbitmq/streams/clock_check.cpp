@@ -14,7 +14,7 @@ void clock_check::start_if_due() {
 void clock_check::read(reading next, const table& from) {
   reading_ = next;
   if (channel_) channel_->close();
-  channel_ = link_.up() == nullptr ? nullptr : link_.up()->open_channel(weak_from_this());
+  channel_ = link_.open_channel(weak_from_this());
   if (channel_) consume_stream(*channel_, kWorkersStream, from, 1, nullptr);
 }
 

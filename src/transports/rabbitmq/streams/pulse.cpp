@@ -20,7 +20,7 @@ void declare_pulse(channel& ch, const std::string& leader, on_reply then) {
 
 bool pulse::open(std::shared_ptr<channel>& ch) {
   if (ch && ch->open()) return true;
-  ch = link_.up() == nullptr ? nullptr : link_.up()->open_channel();
+  ch = link_.open_channel();
   return ch != nullptr;
 }
 

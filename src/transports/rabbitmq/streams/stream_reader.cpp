@@ -78,12 +78,11 @@ void stream_reader::leave_channel() {
 }
 
 void stream_reader::consume(const table& from, std::uint16_t prefetch) {
-  connection* const c = used_link().up();
-  if (c == nullptr) {
+  if (used_link().up() == nullptr) {
     phase_ = phase::waiting;  // for the next connection
     return;
   }
-  const auto opened = channel_ = c->open_channel(weak_from_this());
+  const auto opened = channel_ = used_link().open_channel(weak_from_this());
   if (!opened) return on_closed(AMQP_CHANNEL_ERROR, "no channel of the connection is free");
   is_starting_ = true;
   consume_stream(*opened, stream_.name, from, prefetch, in_this_attempt([this](const call_result& answer) {

@@ -32,10 +32,9 @@ void stream_writer::write(std::vector<message> messages, done then) {
 }
 
 void stream_writer::pump() {
-  connection* const c = link_.up();
-  if (c == nullptr || link_.blocked() || sent_ == items_.size()) return;
+  if (link_.up() == nullptr || link_.blocked() || sent_ == items_.size()) return;
   if (!channel_) {
-    channel_ = c->open_channel(weak_from_this());
+    channel_ = link_.open_channel(weak_from_this());
     if (!channel_) return;  // no channel is free: the next call tries again
     amqp_confirm_select_t select{};
     channel_->call(AMQP_CONFIRM_SELECT_METHOD, &select, nullptr);
