@@ -78,6 +78,8 @@ struct transport_limits {
   std::optional<std::chrono::milliseconds> lock_patience;
   std::chrono::milliseconds reconnect_min{100};
   std::chrono::milliseconds reconnect_max{10'000};
+  /// How long RabbitMQ may need to save a new queue: see unsaved_queues.hpp.
+  std::chrono::milliseconds new_queue_wait{1'200};
   std::chrono::milliseconds lease{30'000};
   std::chrono::milliseconds sending_lease{10'000};  ///< see store_claims.hpp
   std::chrono::milliseconds renew{10'000};

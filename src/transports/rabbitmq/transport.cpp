@@ -67,9 +67,10 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
         random_(lim.seed != 0 ? seeded_random(lim.seed) : system_random()),
         publishing_(reactor_, servers_, limits_, random_, "publish"),
         consuming_(reactor_, servers_, limits_, random_, "consume"),
-        operations_(reactor_, consuming_),
-        consumers_operations_(reactor_, consuming_),
-        publisher_(std::make_shared<publisher>(reactor_, publishing_, limits_, random_)),
+        unsaved_(reactor_, consuming_, limits_.new_queue_wait),
+        operations_(reactor_, consuming_, unsaved_),
+        consumers_operations_(reactor_, consuming_, unsaved_),
+        publisher_(std::make_shared<publisher>(reactor_, publishing_, unsaved_, limits_, random_)),
         consumers_(reactor_, consuming_, l, consumers_operations_, limits_, random_),
         replies_(reactor_, consuming_, l, operations_, limits_, random_),
         sender_(reactor_, publishing_, consuming_, l, *publisher_, consumers_, operations_, limits_, random_),
@@ -495,6 +496,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
     consumers_operations_.close();
     sender_.replies().close();
     publisher_->close();
+    unsaved_.close();
     replies_.close();
     facts_.close();
     leaders_.close();
@@ -527,6 +529,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
   reactor reactor_;
   link publishing_;
   link consuming_;
+  unsaved_queues unsaved_;
   operations operations_;
   operations consumers_operations_;  // no caller waits for these, so `close` does not either
   std::shared_ptr<publisher> publisher_;

@@ -51,7 +51,12 @@ void subscription::check_queue() {
     // A queue that was not declared through this transport is not declared again.
     if (!found.ours || all_.known(is_.queue) != nullptr) all_.note(is_.queue, found);
     is_.counts = is_.counts || found.ours;
-    found.can_be_read ? consume() : check_queue();
+    if (!found.can_be_read) return check_queue();
+    starting_ = true;
+    context_.ops.unsaved().when_saved(is_.queue, [this, keep] {
+      starting_ = false;
+      if (!is_over()) consume();
+    });
   };
   const found_queue* const known = all_.known(is_.queue);
   declare_options options;

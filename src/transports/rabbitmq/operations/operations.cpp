@@ -98,7 +98,7 @@ void operation::finish() {
   owner_->running_.erase(self);
 }
 
-operations::operations(reactor& r, link& l) : reactor_(r), link_(l) {
+operations::operations(reactor& r, link& l, unsaved_queues& unsaved) : reactor_(r), link_(l), unsaved_(unsaved) {
   link_.on_up([this] {
     const auto running = running_;
     for (const auto& op : running) begin(op);
@@ -169,6 +169,7 @@ bool is_there(const call_result& r) { return r.done() || (r.code == AMQP_PRECOND
 bool is_shared(std::string_view queue) { return has_dead_queue(queue) || is_empty_queue(queue); }
 
 struct declare_state {
+  unsaved_queues& unsaved;
   std::string queue;
   declare_options options;
   found_queue found;
@@ -182,7 +183,12 @@ void declare_done(operation& op, const declaring& s) {
     s->found.can_be_read = can_be_read;
     s->then(s->found, {});
   };
-  if (!s->runs && s->found.ours && is_shared(s->queue)) return op.finish_after_creations(answer);
+  if (!s->runs && s->found.ours && is_shared(s->queue)) {
+    return op.finish_after_creations([s, answer](bool can_be_read) {
+      if (!s->found.created && has_dead_queue(s->queue)) s->unsaved.add_unused(s->queue);
+      answer(can_be_read);
+    });
+  }
   op.finish();
   answer(true);
 }
@@ -242,13 +248,16 @@ void declare_dead(operation& op, const declaring& s, std::function<void(operatio
 
 void create_queue(operation& op, const declaring& s) {
   s->runs = false;
-  declare_dead(op, s, [s](operation& same) {
+  const bool keeps_messages = !is_empty_queue(s->queue);
+  if (keeps_messages) s->unsaved.announce();
+  declare_dead(op, s, [s, keeps_messages](operation& same) {
     const auto declare = [&same, s](operation::step then) {
       same.declare(declaration::full(s->queue, s->options.reply_expires_ms), std::move(then));
     };
-    const auto on_answer = [&same, s](const call_result& r) {
+    const auto on_answer = [&same, s, keeps_messages](const call_result& r) {
       if (r.done()) {
         s->found.created = true;
+        if (keeps_messages) s->unsaved.add_created(s->queue);
         bind_to_delays(same, s);
       } else if (is_there(r)) {
         // Another program has declared the queue in the meantime.
@@ -305,7 +314,7 @@ void compare_queue(operation& op, const declaring& s) {
 
 void declare_queue(operations& ops, const std::string& queue, const declare_options& options,
                    std::function<void(found_queue, maybe_failure)> then) {
-  const auto s = std::make_shared<declare_state>(declare_state{queue, options, {}, std::move(then)});
+  const auto s = std::make_shared<declare_state>(declare_state{ops.unsaved(), queue, options, {}, std::move(then)});
   ops.run(
       std::string(options.create ? "declare" : "consume") + " queue \"" + queue + "\"",
       [s](operation& op) {
@@ -404,42 +413,66 @@ void purge_queue(operations& ops, const std::string& queue, std::function<void(s
 
 // ---- delay levels ----
 
-void declare_delay(operations& ops, const std::string& queue, std::uint32_t from, std::uint32_t level,
+namespace {
+
+// Sends all requests without waiting, lowest level first, so that the target of each level exists.
+void declare_levels(operation& op, std::uint32_t level, const std::function<void()>& progressed) {
+  const auto declared = [&op, progressed](const call_result& r) {
+    if (!r.done()) return op.refuse(errc::refused, r, "the exchanges and queues leveret.delay.* are Leveret's own");
+    op.progressed();
+    progressed();
+  };
+  declare_exchange(op, kLost, "fanout", declared);
+  for (const std::string& name : {dead_queue(kLost), std::string(kLost)}) {
+    op.declare(declaration::full(name, 0), declared);
+  }
+  bind_queue(op, kLost, kLost, {}, declared);
+  declare_exchange(op, kDelayOut, "topic", declared);
+  for (std::uint32_t k = 0; k <= level; ++k) {
+    const std::string name = delay_name(k);
+    const std::string below = k == 0 ? kDelayOut : delay_name(k - 1);
+    declare_exchange(op, name, "topic", declared);
+    op.declare(declaration::level(k), declared);
+    bind_queue(op, name, name, level_pattern(k, true), declared);
+    const std::string unset = level_pattern(k, false);
+    amqp_exchange_bind_t past{};
+    past.destination = as_bytes(below);
+    past.source = as_bytes(name);
+    past.routing_key = as_bytes(unset);
+    op.call(AMQP_EXCHANGE_BIND_METHOD, &past, declared);
+  }
+}
+
+}  // namespace
+
+void declare_delay(operations& ops, const std::string& queue, std::uint32_t level, std::function<void()> progressed,
                    std::function<void(maybe_failure)> then) {
   const auto answer = std::make_shared<decltype(then)>(std::move(then));
+  unsaved_queues& unsaved = ops.unsaved();
+  const std::string top = delay_name(level);  // the lower levels are older
+  const auto go_on = [&unsaved, queue, level, top, progressed = std::move(progressed), answer](
+                         operation& op, bool is_new, bool is_used) {
+    declare_levels(op, level, [&unsaved, is_new, progressed] {
+      if (is_new) unsaved.announce();
+      progressed();
+    });
+    bind_queue(op, queue, kDelayOut, destination_pattern(queue),
+               [&op, &unsaved, queue, top, is_new, is_used, answer](const call_result& r) {
+                 if (!r.done()) return op.refuse(error_of(r), r, "declare the queue first");
+                 op.finish();
+                 if (!is_used) is_new ? unsaved.add_created(top) : unsaved.add_unused(top);
+                 unsaved.when_saved(top, [&unsaved, queue, answer] {
+                   unsaved.when_saved(queue, [answer] { (*answer)({}); });
+                 });
+               });
+  };
   ops.run(
       "delay messages for queue \"" + queue + "\"",
-      [queue, from, level, answer](operation& op) {
+      [top, go_on](operation& op) {
         op.needs("configure, the write and the read");
-        const auto declared = [&op](const call_result& r) {
-          if (!r.done()) op.refuse(errc::refused, r, "the exchanges and queues leveret.delay.* are Leveret's own");
-        };
-        // Sent without waiting, lowest level first, so that the target of each level exists.
-        if (from == 0) {
-          declare_exchange(op, kLost, "fanout", declared);
-          for (const std::string& name : {dead_queue(kLost), std::string(kLost)}) {
-            op.declare(declaration::full(name, 0), declared);
-          }
-          bind_queue(op, kLost, kLost, {}, declared);
-          declare_exchange(op, kDelayOut, "topic", declared);
-        }
-        for (std::uint32_t k = from; k <= level; ++k) {
-          const std::string name = delay_name(k);
-          const std::string below = k == 0 ? kDelayOut : delay_name(k - 1);
-          declare_exchange(op, name, "topic", declared);
-          op.declare(declaration::level(k), declared);
-          bind_queue(op, name, name, level_pattern(k, true), declared);
-          const std::string unset = level_pattern(k, false);
-          amqp_exchange_bind_t past{};
-          past.destination = as_bytes(below);
-          past.source = as_bytes(name);
-          past.routing_key = as_bytes(unset);
-          op.call(AMQP_EXCHANGE_BIND_METHOD, &past, declared);
-        }
-        bind_queue(op, queue, kDelayOut, destination_pattern(queue), [&op, answer](const call_result& r) {
-          if (!r.done()) return op.refuse(error_of(r), r, "declare the queue first");
-          op.finish();
-          (*answer)({});
+        op.declare(declaration::passive(top), [&op, go_on](const call_result& r) {
+          if (!r.done()) op.fresh_channel();
+          go_on(op, !r.done(), counts_of(r).any());
         });
       },
       [answer](failure why) { (*answer)(std::move(why)); });

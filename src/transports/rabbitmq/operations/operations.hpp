@@ -13,6 +13,7 @@
 #include "transports/rabbitmq/amqp/link.hpp"
 #include "transports/rabbitmq/operations/queue_counts.hpp"
 #include "transports/rabbitmq/operations/topology.hpp"
+#include "transports/rabbitmq/operations/unsaved_queues.hpp"
 
 namespace leveret::core::rabbitmq {
 
@@ -98,11 +99,12 @@ class operation final : public std::enable_shared_from_this<operation> {
 
 class operations {
  public:
-  operations(reactor& r, link& l);
+  operations(reactor& r, link& l, unsaved_queues& unsaved);
   /// `what` describes the operation in errors: `declare queue "x"`. `begin` is called at each start, and must finally
   /// call `finish`, `refuse` or `fail` of the operation. `on_fail` is called at most once.
   void run(std::string what, std::function<void(operation&)> begin, std::function<void(failure)> on_fail);
   [[nodiscard]] bool idle() const noexcept { return running_.empty(); }
+  [[nodiscard]] unsaved_queues& unsaved() const noexcept { return unsaved_; }
   void drain() noexcept { draining_ = true; }
   void close();
 
@@ -113,6 +115,7 @@ class operations {
 
   reactor& reactor_;
   link& link_;
+  unsaved_queues& unsaved_;
   std::set<std::shared_ptr<operation>> running_;
   bool draining_ = false;
   bool closed_ = false;
@@ -136,7 +139,7 @@ struct declare_options {
   bool has_run = false;  ///< the caller has seen it run, so no program is creating it if it exists
 };
 
-/// Makes sure that `queue` and its dead queue exist.
+/// Makes sure that `queue` and its dead queue exist. They may not be saved yet: see `operations::unsaved`.
 void declare_queue(operations& ops, const std::string& queue, const declare_options& options,
                    std::function<void(found_queue, maybe_failure)> then);
 void count_queue(operations& ops, const std::string& queue, std::function<void(queue_stats, maybe_failure)> then);
@@ -145,8 +148,9 @@ void purge_queue(operations& ops, const std::string& queue, std::function<void(s
 /// use it, and it disappears with the connection. errc::refused names the missing permission. See access.cpp.
 void check_queue_access(operations& ops, const std::string& queue, const std::string& ending,
                         std::function<void(maybe_failure)> then);
-/// Declares the levels up to `level`, and binds `queue` behind them. `from`: the first level that may not exist yet.
-void declare_delay(operations& ops, const std::string& queue, std::uint32_t from, std::uint32_t level,
+/// Declares the levels up to `level`, and binds `queue` behind them. Calls `then` when the broker has saved them all,
+/// and `progressed` after each step on the way.
+void declare_delay(operations& ops, const std::string& queue, std::uint32_t level, std::function<void()> progressed,
                    std::function<void(maybe_failure)> then);
 /// What a pass through dead jobs needs from its transport.
 struct replace_dead {

@@ -49,8 +49,8 @@ void publish_group::end(std::size_t index, publish_end how) {
   });
 }
 
-publisher::publisher(reactor& r, link& l, const transport_limits& lim, random_source random)
-    : reactor_(r), link_(l), limits_(lim), random_(std::move(random)) {}
+publisher::publisher(reactor& r, link& l, unsaved_queues& unsaved, const transport_limits& lim, random_source random)
+    : reactor_(r), link_(l), unsaved_(unsaved), limits_(lim), random_(std::move(random)) {}
 
 void publisher::start() {
   link::user u;
@@ -94,7 +94,9 @@ bool publisher::doubted() const {
 
 void publisher::publish(std::vector<outgoing> messages) {
   link_.need();
-  for (outgoing& m : messages) ready_.push_back(std::move(m));
+  for (outgoing& m : messages) {
+    unsaved_.has(m.routing_key) ? hold_until_saved(std::move(m)) : ready_.push_back(std::move(m));
+  }
   if (closed_) {
     close();
   } else {
@@ -102,10 +104,30 @@ void publisher::publish(std::vector<outgoing> messages) {
   }
 }
 
+void publisher::hold_until_saved(outgoing message) {
+  const std::string queue = message.routing_key;
+  std::vector<outgoing>& held = until_saved_[queue];
+  message.last_problem = "the queue is new, and RabbitMQ needs a second to save it";
+  held.push_back(std::move(message));
+  if (held.size() > 1) return;
+  unsaved_.when_saved(queue, [this, queue] {
+    auto saved = until_saved_.extract(queue);
+    if (!saved) return;  // closed
+    for (outgoing& m : saved.mapped()) m.last_problem.clear();
+    publish(std::move(saved.mapped()));
+  });
+}
+
 void publisher::set_deadline(const std::shared_ptr<publish_group>& group, reactor::clock::time_point deadline) {
   if (group->all_ended()) return;
   group->waits_since = reactor::clock::now();
+  group->allowed = deadline - group->waits_since;
   group->timer = reactor_.at(deadline, [this, group] { expire(group); });
+}
+
+void publisher::restart_deadline(const std::shared_ptr<publish_group>& group) {
+  reactor_.cancel(group->timer);
+  set_deadline(group, reactor::clock::now() + group->allowed);
 }
 
 void publisher::pump() {
@@ -322,7 +344,8 @@ void publisher::expire(const std::shared_ptr<publish_group>& group) {
     if (s.open) expire_one(s.message);
   }
   for (outgoing& m : ready_) expire_one(m);
-  // Messages that are in neither list because they wait for their delay levels.
+  for (auto& [queue, held] : until_saved_) std::for_each(held.begin(), held.end(), expire_one);
+  // Messages that are in no list because they wait for their delay levels.
   for (std::size_t i = 0; i < group->size(); ++i) {
     outgoing m;
     m.what = "to a delayed queue";
@@ -340,6 +363,9 @@ bool publisher::idle() const noexcept {
   }
   for (const auto& entry : waiting_) {
     if (waits(entry.second)) return false;
+  }
+  for (const auto& [queue, held] : until_saved_) {
+    if (std::any_of(held.begin(), held.end(), waits)) return false;
   }
   return std::none_of(ready_.begin(), ready_.end(), waits);
 }
@@ -360,6 +386,7 @@ void publisher::close() {
   }
   for (auto& entry : waiting_) end(entry.second);
   for (outgoing& m : ready_) end(m);
+  for (auto& [queue, held] : std::exchange(until_saved_, {})) std::for_each(held.begin(), held.end(), end);
   unconfirmed_.clear();
   waiting_.clear();
   ready_.clear();

@@ -9,11 +9,13 @@
 #include <cstdint>
 #include <deque>
 #include <functional>
+#include <map>
 #include <memory>
 #include <string>
 #include <vector>
 
 #include "transports/rabbitmq/amqp/link.hpp"
+#include "transports/rabbitmq/operations/unsaved_queues.hpp"
 
 namespace leveret::core::rabbitmq {
 
@@ -46,6 +48,7 @@ class publish_group {
   [[nodiscard]] std::size_t size() const noexcept { return told_.size(); }
   reactor::timer_id timer = 0;
   reactor::clock::time_point waits_since = reactor::clock::time_point::max();  ///< only if it has a deadline
+  reactor::clock::duration allowed{};                                          ///< from then until its deadline
 
  private:
   reactor& reactor_;
@@ -73,16 +76,18 @@ struct outgoing {
 
 class publisher final : public channel_events, public std::enable_shared_from_this<publisher> {
  public:
-  publisher(reactor& r, link& l, const transport_limits& lim, random_source random);
+  publisher(reactor& r, link& l, unsaved_queues& unsaved, const transport_limits& lim, random_source random);
   /// Call this after construction. It needs a shared pointer to this object.
   void start();
 
-  /// Sends messages in the given order. At the group's deadline, those without an outcome get one (see `expire`).
+  /// Sends messages in the given order, each when the broker has saved its queue. At the group's deadline, those without an outcome get one (see `expire`).
   void publish(std::vector<outgoing> messages);
   /// Ends all messages of a group that have no outcome, with the reason.
   void expire(const std::shared_ptr<publish_group>& group);
   /// Sets the deadline of a group, with a single timer.
   void set_deadline(const std::shared_ptr<publish_group>& group, reactor::clock::time_point deadline);
+  /// Gives a group its whole time again.
+  void restart_deadline(const std::shared_ptr<publish_group>& group);
   /// Sends what may be sent now.
   void pump();
   /// The largest message that the broker accepts, as far as it is known.
@@ -102,6 +107,7 @@ class publisher final : public channel_events, public std::enable_shared_from_th
     bool open = true;
   };
 
+  void hold_until_saved(outgoing message);
   void up();
   void open_channel();
   void finish(slot& s, bool acked);
@@ -114,9 +120,11 @@ class publisher final : public channel_events, public std::enable_shared_from_th
 
   reactor& reactor_;
   link& link_;
+  unsaved_queues& unsaved_;
   const transport_limits limits_;
   const random_source random_;
   std::shared_ptr<channel> channel_;
+  std::map<std::string, std::vector<outgoing>> until_saved_;  // by their queue
   std::deque<outgoing> ready_;
   std::deque<slot> unconfirmed_;  // with the tags base_tag_, base_tag_ + 1, …
   std::uint64_t base_tag_ = 1;

@@ -159,7 +159,9 @@ void sender::send_delayed(outgoing item, unix_ms due, const std::string& queue, 
   const auto units_now = static_cast<std::uint32_t>(units_until(due, loop_.wall()));
   const std::uint32_t level = std::min(highest_level(std::max(units_now, 1u)) + (rough ? 1 : 0), kDelayLevels - 1);
   const auto held = std::make_shared<outgoing>(std::move(item));
-  when_delays_ready(queue, level, [this, held, due, queue, rough](maybe_failure why) {
+  ++delayed_;
+  auto publish = [this, held, due, queue, rough](maybe_failure why) {
+    --delayed_;
     if (held->group->ended(held->index)) return;
     if (why) {
       publish_end e = refused(why->code, "cannot publish " + held->what + ": " + why->text);
@@ -180,24 +182,30 @@ void sender::send_delayed(outgoing item, unix_ms due, const std::string& queue, 
       held->routing_key = delay_key(units, queue);
     }
     publish_one(publisher_, std::move(*held));
-  });
+  };
+  when_delays_ready(queue, {level, held->group, std::move(publish)});
 }
 
-void sender::when_delays_ready(const std::string& queue, std::uint32_t level, std::function<void(maybe_failure)> then) {
+void sender::when_delays_ready(const std::string& queue, delayed_message message) {
+  const std::uint32_t level = message.level;
   if (!takes_delays(queue)) {
-    then(failure{errc::unsupported, "on RabbitMQ a queue with '*' or '#' in its name takes no delayed messages"});
+    message.then(failure{errc::unsupported, "on RabbitMQ a queue with '*' or '#' in its name takes no delayed messages"});
     return;
   }
   delays_of_queue& d = delays_[queue];
   const auto now = reactor::clock::now();
   if (d.levels > level && now - d.checked < kDelaysChecked) {
-    then({});
+    operations_.unsaved().when_saved(queue, [then = std::move(message.then)] { then({}); });
     return;
   }
-  d.waiting.emplace_back(level, std::move(then));
+  d.waiting.push_back(std::move(message));
   if (d.asked > level) return;
   d.asked = level + 1;
-  declare_delay(operations_, queue, 0, level, [this, queue, level](const maybe_failure& why) {
+  // A busy server may need longer for all levels than a send may take. That send waits as long as the server goes on.
+  const auto progressed = [this, queue] {
+    for (const delayed_message& each : delays_[queue].waiting) publisher_.restart_deadline(each.group);
+  };
+  declare_delay(operations_, queue, level, progressed, [this, queue, level](const maybe_failure& why) {
     delays_of_queue& found = delays_[queue];
     if (!why) {
       found.levels = std::max(found.levels, level + 1);
@@ -207,8 +215,8 @@ void sender::when_delays_ready(const std::string& queue, std::uint32_t level, st
     auto waiting = std::move(found.waiting);
     found.waiting.clear();
     for (auto& w : waiting) {
-      if (w.first <= level) {
-        w.second(why);
+      if (w.level <= level) {
+        w.then(why);
       } else {
         found.waiting.push_back(std::move(w));
       }

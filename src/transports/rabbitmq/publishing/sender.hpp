@@ -38,7 +38,7 @@ class sender {
   void replace_dead(std::vector<message> messages, std::vector<dead_job> stay, std::function<void(maybe_failure)> then);
   /// `then` gets the queue of a settlement whose dead records are packed.
   void on_packed(std::function<void(const std::string&)> then) { on_packed_ = std::move(then); }
-  [[nodiscard]] bool idle() const { return settling_ == 0 && replies_.idle(); }
+  [[nodiscard]] bool idle() const { return settling_ == 0 && delayed_ == 0 && replies_.idle(); }
   [[nodiscard]] reply_publisher& replies() { return replies_; }
   /// The message as it is sent to its queue, whether it is due or not.
   [[nodiscard]] outgoing from_message(message& m);
@@ -46,6 +46,12 @@ class sender {
  private:
   struct settle_call;
   struct one_settlement;
+  /// It waits until the levels up to its own exist.
+  struct delayed_message {
+    std::uint32_t level;
+    std::shared_ptr<publish_group> group;
+    std::function<void(maybe_failure)> then;
+  };
 
   /// Sends messages, and moves their content. They are members of `group`, starting at `first`. Messages of a
   /// settlement use a single delay level. They may exceed the largest message size (retries with their errors), because
@@ -53,7 +59,7 @@ class sender {
   void send(std::vector<message>& messages, const std::shared_ptr<publish_group>& group, std::size_t first,
             bool settling);
   void send_delayed(outgoing item, unix_ms due, const std::string& queue, bool rough);
-  void when_delays_ready(const std::string& queue, std::uint32_t level, std::function<void(maybe_failure)> then);
+  void when_delays_ready(const std::string& queue, delayed_message message);
   /// Records share messages of up to `bytes`.
   void add_dead(std::vector<outgoing>& out, std::vector<dead_job>& jobs, std::size_t bytes);
   void publish_dead(std::vector<message> messages, std::vector<outgoing> records,
@@ -75,7 +81,7 @@ class sender {
     std::uint32_t levels = 0;  // levels 0 to levels-1 exist
     reactor::clock::time_point checked;
     std::uint32_t asked = 0;  // levels that are being declared
-    std::vector<std::pair<std::uint32_t, std::function<void(maybe_failure)>>> waiting;
+    std::vector<delayed_message> waiting;
   };
 
   reactor& reactor_;
@@ -92,6 +98,7 @@ class sender {
   std::function<void(const std::string&)> on_packed_;
   std::size_t single_dead_ = 0;  // not confirmed yet
   std::size_t settling_ = 0;
+  std::size_t delayed_ = 0;  // messages that wait for their levels
 };
 
 }  // namespace leveret::core::rabbitmq
