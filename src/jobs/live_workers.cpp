@@ -12,6 +12,7 @@ void add_entry(live_worker& worker, std::string_view list, std::string_view entr
   const auto text = [entry](const char* name) { return json::text_of(member_of(entry, name)); };
   const auto number = [entry](const char* name) { return json::number_of<std::int64_t>(member_of(entry, name)); };
   if (list == "queues") worker.queues.push_back(json::text_of(entry));
+  if (list == "pulled_queues") worker.pulled_queues.push_back(json::text_of(entry));
   if (list == "running") worker.running[text("id")] = {text("task"), number("since")};
   if (list == "storing") worker.storing.push_back(json::text_of(entry));
   if (list != "held") return;

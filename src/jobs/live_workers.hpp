@@ -22,6 +22,7 @@ struct live_worker {
   std::string name;
   std::int64_t pid = 0;
   std::vector<std::string> queues;  ///< as the broker names them
+  std::vector<std::string> pulled_queues;  ///< the broker does not count it as a consumer of these
   std::string tasks;                ///< separated by ", "
   std::size_t threads = 0;
   std::int64_t last_cancellation = 0;       ///< see `cancellation_watch::last_applied`

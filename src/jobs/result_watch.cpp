@@ -151,8 +151,12 @@ std::string why_no_result(client& broker, const job_view& job, std::string task,
       }
     }
     const std::vector<queue_stats> stats = is_sender ? broker.glance(queue, kExplainedIn) : std::vector<queue_stats>();
-    const std::optional<std::uint64_t> consumers = stats.empty() ? std::nullopt : stats.front().consumers;
+    std::optional<std::uint64_t> consumers = stats.empty() ? std::nullopt : stats.front().consumers;
     if (!consumers) return where;
+    const auto pulls = [&queue](const live_worker& each) {
+      return std::find(each.pulled_queues.begin(), each.pulled_queues.end(), queue) != each.pulled_queues.end();
+    };
+    if (const auto pullers = std::count_if(workers.begin(), workers.end(), pulls); pullers > 0) consumers = pullers;
     const std::string said = where + ": " + workers_take(*consumers) + " jobs" + of_queue;
     // The workers of a paused queue are no consumers.
     if (*consumers == 0 && !has_reader(workers, queue))

@@ -156,6 +156,9 @@ struct window {
   /// The largest `messages` after any later resize. 0: the current value. A broker's prefetch is set to this number,
   /// because changing a prefetch returns messages, and RabbitMQ counts each return.
   std::uint32_t most = 0;
+  /// With `pushes_messages`: the next worker takes each message that returns for begun, so none may come in advance, or
+  /// while its consumer ends. Messages then come only with `transport::pull`, except those of an ordered queue.
+  bool starts_once = false;
 };
 
 /// The events of a subscription, called on the loop.
@@ -166,6 +169,8 @@ struct subscriber {
   /// The subscription has ended permanently: the transport was closed, or the queue was deleted and will not be
   /// declared again.
   std::function<void(failure)> on_ended;
+  /// With `window::starts_once`: so many messages wait for `transport::pull`. Repeated while there are any.
+  std::function<void(std::uint64_t)> on_ready = {};
 };
 
 /// An open broker, or the store next to one. Its parts live as long as it does.
@@ -233,6 +238,9 @@ class transport : public backend {
   /// on_ended(not_found).
   virtual subscription_id subscribe(const std::string& queue, window w, subscriber events) = 0;
   virtual void resize(subscription_id id, window w) = 0;
+  /// With `window::starts_once`: delivers the next message, if there is one and the window has room, and then calls
+  /// `then`. errc::unsupported: the queue can only push its messages.
+  virtual void pull(subscription_id /*id*/, const done& then) { then({}); }
   /// After `then`, on_delivery is not called any more. The consumer keeps its deliveries until it settles or releases
   /// them.
   virtual void unsubscribe(subscription_id id, done then) = 0;

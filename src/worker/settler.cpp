@@ -273,8 +273,8 @@ bool settler::give_back(consumed_queue& queue, const delivery& d, bool republish
   }
   bool releases = !c_.can.release_counts_as_return || queue.ordered || (!republish && crashes_of(d) == 0);
   if (c_.can.release_counts_as_return && starts_once(d.msg)) {
-    // A return is all that tells the next worker that the job may have begun, unless a begin leaves a mark.
-    releases = may_have_begun || (queue.ordered && (c_.can.replaces_in_place || c_.can.has_checkpoints));
+    // A return tells the next worker that the job may have begun. For an ordered one, the transport notes otherwise.
+    releases = may_have_begun || queue.ordered;
   }
   // A new id needs the store. Without it a kill may leave two copies, and each could later get a new id and begin.
   const bool waits_for_store = c_.can.replaces_in_place || starts_once(d.msg);

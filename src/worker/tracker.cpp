@@ -38,7 +38,8 @@ tracker::tracker(transport& t, loop& l, pool& p, tracker_settings settings, rand
       queues_(c_, {[this](consumed_queue& queue, delivery&& d) { on_delivery(queue, std::move(d)); },
                    [this](consumed_queue& queue, const auto& tokens) { on_lost(queue, tokens); },
                    [this](consumed_queue& queue) { on_paused(queue); }, [this] { check_drained(); },
-                   [this] { burst_.check_soon(); }}),
+                   [this] { burst_.check_soon(); },
+                   [this](consumed_queue& queue, std::uint64_t messages) { pulls_.on_ready(queue, messages); }}),
       sharing_(c_, queues_, held_,
                [this](delivery_token token, bool republish) { give_back_unstarted(held_.at(token), republish); }),
       settler_(
@@ -179,7 +180,7 @@ void tracker::run(consumed_queue& queue, delivery&& d) {
   if (lost_.keep_behind_copy(queue, d, origin)) return sharing_.watch_threads();
   std::shared_ptr<work> w = starts_.start(
       queue, std::move(d), [this](const std::shared_ptr<work>& ended) { on_ended(ended); },
-      collected ? &batches_ : nullptr);
+      collected ? &batches_ : nullptr, queue.pulled && pulls_.expects(queue));
   held_delivery& a = held_[token];
   a.origin = origin;
   a.collected = collected;
@@ -359,6 +360,7 @@ void tracker::stop(std::function<void()> drained) {
   c_.stopping = true;
   drained_ = std::move(drained);
   queues_.stop();
+  pulls_.stop();
   settler_.plan_flush();
   limited_.park_next();
   quarantine_.look();

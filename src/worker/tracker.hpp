@@ -17,6 +17,7 @@
 #include "worker/intake/burst_end.hpp"
 #include "worker/intake/consumed_queues.hpp"
 #include "worker/intake/paused_cancellations.hpp"
+#include "worker/intake/pulls.hpp"
 #include "worker/intake/sharing.hpp"
 #include "worker/limits/limited_jobs.hpp"
 #include "worker/recovery/checkpoints.hpp"
@@ -78,6 +79,7 @@ class tracker {
   [[nodiscard]] std::vector<running_job> running(std::size_t most);
   /// The jobs in its messages, by queue.
   [[nodiscard]] std::vector<held_jobs> held();
+  [[nodiscard]] std::vector<std::string> pulled_queues() const { return pulls_.queues(); }
   /// See `settler::storing`.
   [[nodiscard]] std::vector<std::string> storing() const { return settler_.storing(); }
   /// How many notes it has on permits. None while it has no delivery.
@@ -114,13 +116,14 @@ class tracker {
   void check_drained();
   [[nodiscard]] bool idle() const noexcept {
     return held_.empty() && settler_.idle() && limited_.idle() && returned_.idle() && quarantine_.idle() &&
-           lost_.idle() && repeated_.idle() && late_.idle();
+           lost_.idle() && repeated_.idle() && late_.idle() && pulls_.idle();
   }
 
   tracker_context c_;
   std::atomic<bool>& stopping_flag_;
   held_deliveries held_;
   consumed_queues queues_;
+  pulls pulls_{c_, queues_, [this] { look_for_ends(); }};
   sharing sharing_;
   settler settler_;
   limited_jobs limited_;

@@ -159,6 +159,7 @@ struct worker::state {
     f.queues = options.queues;
     for (const std::string& queue : options.ordered) f.queues.push_back(all_ordered(queue));
     f.former_queues.assign(former->read().begin(), former->read().end());
+    f.pulled_queues = decisions->pulled_queues();
     f.tasks = tasks.names();
     f.threads = handlers->handler_threads();
     f.started = started;

@@ -38,6 +38,7 @@
 #include "transports/rabbitmq/streams/leaders.hpp"
 #include "transports/rabbitmq/streams/queue_notes.hpp"
 #include "transports/rabbitmq/streams/reports.hpp"
+#include "transports/rabbitmq/streams/unbegun_notes.hpp"
 #include "transports/refused_login.hpp"
 
 namespace leveret::core {
@@ -71,7 +72,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
         operations_(reactor_, consuming_, unsaved_),
         consumers_operations_(reactor_, consuming_, unsaved_),
         publisher_(std::make_shared<publisher>(reactor_, publishing_, unsaved_, limits_, random_)),
-        consumers_(reactor_, consuming_, l, consumers_operations_, limits_, random_),
+        consumers_(reactor_, consuming_, l, consumers_operations_, limits_, random_, writes_of_consumers()),
         replies_(reactor_, consuming_, l, operations_, limits_, random_),
         sender_(reactor_, publishing_, consuming_, l, *publisher_, consumers_, operations_, limits_, random_),
         control_(reactor_, consuming_, publishing_, l, operations_, limits_, random_),
@@ -225,6 +226,10 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
     });
   }
 
+  void pull(subscription_id id, const done& then) override {
+    run([this, id, then](bool open) { open ? consumers_.pull(id, then) : on_loop(then)({}); });
+  }
+
   void unsubscribe(subscription_id id, done then) override {
     run([this, id, then](bool open) {
       const auto tell = [this, id, then] {
@@ -354,6 +359,12 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
   }
 
  private:
+  [[nodiscard]] consumer_writes writes_of_consumers() {
+    return {[this](const auto& queue, auto count, auto then) { sender_.fill(queue, count, std::move(then)); },
+            [this](const auto& queue, const auto& note, auto then) { note_unbegun(facts_, queue, note, std::move(then)); },
+            [this](const auto& queue, const auto& note, auto then) { is_unbegun(facts_, queue, note, std::move(then)); }};
+  }
+
   [[nodiscard]] replace_dead replacing_dead() {
     return {[this](auto messages, auto stay, auto done) {
               sender_.replace_dead(std::move(messages), std::move(stay), std::move(done));

@@ -39,6 +39,8 @@ struct consumed_queue {
   bool throttled = false;    ///< takes no more messages, because all threads are busy with slow jobs
   bool parks = false;        ///< its last message was parked, which needs no thread
   bool start_once = false;   ///< a job that may start only once has come
+  bool pulled = false;       ///< see `window::starts_once`
+  bool only_pushes = false;  ///< the broker has refused that
   bool offering = false;     ///< is asking whether other workers have room
   loop::clock::time_point offered{};
   loop::clock::time_point next_offer{};

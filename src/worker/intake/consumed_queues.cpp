@@ -21,12 +21,16 @@ bool has_queue(const std::vector<std::unique_ptr<consumed_queue>>& queues, const
   return std::any_of(queues.begin(), queues.end(), [&name](const auto& each) { return each->name == name; });
 }
 
-/// How many messages a broker that pushes them may send in advance at first. Without `replaces_in_place`, all of them
-/// count as begun if the worker is killed. `sharing::adapt` allows more if the jobs are quick.
-std::uint32_t first_most(const tracker_context& c, const consumed_queue& queue) {
+bool has_once_tasks(const tracker_context& c, const consumed_queue& queue) {
   const std::vector<std::string>& once = c.settings.start_once;
+  return std::find(once.begin(), once.end(), known_name(queue.head().name)) != once.end();
+}
+
+/// How many messages a broker that pushes them may send in advance at first. If a store has lost its markers, all of
+/// them count as begun when the worker is killed. `sharing::adapt` allows more if the jobs are quick.
+std::uint32_t first_most(const tracker_context& c, const consumed_queue& queue) {
   // Jobs with permits come from the store, where the first workers would take all of them.
-  const bool few = is_permit_queue(queue.name) || std::find(once.begin(), once.end(), queue.base_name()) != once.end();
+  const bool few = is_permit_queue(queue.name) || has_once_tasks(c, queue);
   const std::uint32_t most = few ? std::min(c.handlers.threads(), c.settings.most.messages) : c.settings.most.messages;
   return std::max(most / queue.window_shares(), 1u);
 }
@@ -229,6 +233,12 @@ void consumed_queues::look_for_shards(consumed_queue& queue) {
 }
 
 window consumed_queues::window_of(const consumed_queue& queue) const {
+  window w = size_of_window(queue);
+  w.starts_once = queue.pulled;
+  return w;
+}
+
+window consumed_queues::size_of_window(const consumed_queue& queue) const {
   if (queue.suspects || queue.ordered) return {queue.throttled ? 0u : 1u, c_.settings.most.bytes, 1};
   if (queue.large) {
     // None is taken in advance. For its bytes, one job needs a quarter of the memory that many small ones do.
@@ -255,12 +265,29 @@ void consumed_queues::resize(const consumed_queue& queue) {
   if (queue.subscription != 0) c_.broker.resize(queue.subscription, window_of(queue));
 }
 
+void consumed_queues::start_pulling(consumed_queue& queue) {
+  const bool marks_begins = !c_.can.pushes_messages || c_.can.has_checkpoints;
+  if (marks_begins || queue.suspects || queue.only_pushes || std::exchange(queue.pulled, true)) return;
+  resize(queue);
+}
+
+void consumed_queues::stop_pulling(consumed_queue& queue, const std::string& why) {
+  if (std::exchange(queue.only_pushes, true)) return;
+  c_.log.log(LEVERET_WARNING, "jobs_held_in_advance", {},
+             "cannot take the jobs of \"" + queue.name + "\" one by one: " + why +
+                 "; if this worker is killed, those with max_crashes=1 that wait in it are dead, so add a store");
+  queue.pulled = false;
+  resize(queue);
+}
+
 void consumed_queues::subscribe(consumed_queue& queue) {
   queue.most = first_most(c_, queue);
+  if (has_once_tasks(c_, queue)) start_pulling(queue);
   subscriber events;
   events.on_delivery = [this, &queue](delivery d) { tell_.on_delivery(queue, std::move(d)); };
   events.on_lost = [this, &queue](const std::vector<delivery_token>& tokens) { tell_.on_lost(queue, tokens); };
   events.on_ended = [this, &queue](const failure& why) { on_subscription_ended(queue, why); };
+  events.on_ready = [this, &queue](std::uint64_t messages) { tell_.on_ready(queue, messages); };
   queue.subscription = c_.broker.subscribe(queue.name, window_of(queue), std::move(events));
   ++subscribed_;
 }

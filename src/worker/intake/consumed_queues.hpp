@@ -23,6 +23,7 @@ class consumed_queues {
     std::function<void(consumed_queue&)> on_paused;  ///< its jobs that have not started must return
     std::function<void()> on_unsubscribed;
     std::function<void()> on_pauses_followed;
+    std::function<void(consumed_queue&, std::uint64_t)> on_ready;
   };
   consumed_queues(tracker_context& context, listener tell) : c_(context), tell_(std::move(tell)) {}
 
@@ -49,6 +50,9 @@ class consumed_queues {
   /// before the queue's delivery is settled.
   void pass_turn(consumed_queue& queue);
   void hear_of_shards(consumed_queue& queue, const message& m);
+  /// Lets the queue's messages come only for free threads, if that is the only way to tell which jobs have begun.
+  void start_pulling(consumed_queue& queue);
+  void stop_pulling(consumed_queue& queue, const std::string& why);
   /// Tells the broker the queue's current window.
   void resize(const consumed_queue& queue);
 
@@ -79,6 +83,7 @@ class consumed_queues {
   /// Searches for the shards of a queue, starting with this number.
   void find_shards(consumed_queue& queue, std::uint32_t shard, std::function<void()> then);
   void look_for_shards(consumed_queue& queue);
+  [[nodiscard]] window size_of_window(const consumed_queue& queue) const;
   void follow_pauses();
   void unsubscribe(consumed_queue& queue);
 

@@ -21,9 +21,9 @@ constexpr std::uint32_t kStarvedChecks = 3;
 /// Whether jobs must wait in the worker, however slow they are: see `sharing::throttle`.
 bool needs_waiting_jobs(const consumed_queue& queue) { return queue.rivals || queue.parks || queue.collects != 0; }
 
-/// A broker that pushes messages does not count a worker that takes no more messages.
+/// A broker that pushes messages does not count a worker that takes no more messages, or pulls them.
 bool has_other_workers(const tracker_context& c, const consumed_queue& queue, const queue_stats& found) {
-  return found.consumers.value_or(1) > (c.can.pushes_messages && queue.throttled ? 0u : 1u);
+  return queue.pulled || found.consumers.value_or(1) > (c.can.pushes_messages && queue.throttled ? 0u : 1u);
 }
 
 /// The deliveries of a broker that pushes them are lost with it. So all that such a worker still holds is from a store.
@@ -178,9 +178,8 @@ bool sharing::is_overdue(const held_delivery& a) const {
   const work& w = *a.running;
   if (a.queue->ordered) {
     if (now - moved_ < c_.settings.long_job || !w.has_unstarted() || !w.running_lines(1).empty()) return false;
-    // It returns as it is stored. So no finished job may be in it, and the return must not count as a job's begin.
-    if (w.started()) return a.checkpoint == checkpoint_state::stored && a.kept.size() == w.unended().size();
-    return c_.can.replaces_in_place || !starts_once(w.what().msg);
+    // It returns as it is stored, so no finished job may be in it.
+    return !w.started() || (a.checkpoint == checkpoint_state::stored && a.kept.size() == w.unended().size());
   }
   const std::chrono::milliseconds limit = c_.can.delivery_timeout ? c_.settings.most_waiting : c_.settings.long_job;
   if (now - a.since < limit) return false;
@@ -469,17 +468,22 @@ void sharing::share(consumed_queue& queue, bool republish) {
   }
 }
 
-// Keeps few jobs that may start only once waiting in this worker, if the broker cannot mark the ones that have begun:
-// all of them are dead if the worker is killed. See docs/adr/0048.
+// Jobs that may start only once are dead if they wait in a worker that is killed, unless a store has marked the ones
+// that have begun. So none waits here without a store, and few with one, which may lose its marks. See docs/adr/0048.
 void sharing::hear_of_start_once(consumed_queue& queue) {
   if (!c_.can.pushes_messages || (c_.can.replaces_in_place && c_.can.is_database)) return;
   if (!std::exchange(queue.start_once, true)) queue.size.forget_pace();
+  queues_.start_pulling(queue);
   limit_start_once(queue, false);
 }
 
 // Publishes the waiting ones again if they are too many, and lowers the prefetch. `adapt` raises it if jobs are quick.
 void sharing::limit_start_once(consumed_queue& queue, bool stuck) {
   if (!queue.start_once || queue.ordered || queue.suspects) return;
+  if (queue.pulled) {
+    if (stuck) give_back_start_once(queue);
+    return;
+  }
   const std::size_t threads = c_.handlers.threads();
   // The new consumer brings a message for each thread. That must not be too many, or they would go round forever.
   const std::size_t allowed = stuck ? threads : 2 * std::max<std::size_t>(threads, queue.size.pace());
@@ -505,6 +509,17 @@ void sharing::limit_start_once(consumed_queue& queue, bool stuck) {
   for (std::size_t i = stuck ? 0 : threads - std::min(threads, started); i < waiting.size(); ++i) {
     give_back_unstarted_(waiting[i], true);
   }
+}
+
+// These have come before the queue was pulled, or later than their threads could wait.
+void sharing::give_back_start_once(const consumed_queue& queue) {
+  std::vector<delivery_token> waiting;
+  for (const auto& [token, a] : held_) {
+    if (a.queue != &queue || !a.starts_jobs() || a.running->started()) continue;
+    if (starts_once(a.running->what().msg) && c_.events.now() - a.since >= c_.patience) waiting.push_back(token);
+  }
+  std::sort(waiting.begin(), waiting.end());
+  for (const delivery_token token : waiting) give_back_unstarted_(token, true);
 }
 
 }  // namespace leveret::core

@@ -92,6 +92,7 @@ class sharing {
   void share(consumed_queue& queue, bool republish);
   /// `stuck`: no job has finished for a while.
   void limit_start_once(consumed_queue& queue, bool stuck);
+  void give_back_start_once(const consumed_queue& queue);
 
   tracker_context& c_;
   consumed_queues& queues_;

@@ -25,6 +25,12 @@ std::string worker_report(const worker_facts& facts) {
   const auto flag = [&out](const char* key, bool is_set) {
     if (is_set && out.key(key)) out.raw_trusted("true");
   };
+  const auto names = [&out](const char* key, const std::vector<std::string>& all) {
+    if (all.empty()) return;
+    out.member(key).begin_array();
+    for (const std::string& name : all) out.string_lossy(name);
+    out.end_array();
+  };
   out.begin_object();
   out.member("name").string_lossy(facts.name);
   out.member("host").string_lossy(host_name());
@@ -40,11 +46,8 @@ std::string worker_report(const worker_facts& facts) {
   for (const std::string& queue : facts.queues) out.string_lossy(queue);
   for (const std::string& queue : facts.former_queues) out.string_lossy(queue);
   out.end_array();
-  if (!facts.former_queues.empty()) {
-    out.member("former_queues").begin_array();
-    for (const std::string& queue : facts.former_queues) out.string_lossy(queue);
-    out.end_array();
-  }
+  names("former_queues", facts.former_queues);
+  names("pulled_queues", facts.pulled_queues);
   out.member("tasks").string_lossy(facts.tasks);
   out.member("threads").uinteger(facts.threads);
   out.member("started").integer(facts.started);

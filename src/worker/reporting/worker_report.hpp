@@ -58,6 +58,7 @@ struct worker_facts {
   bool has_store = false;            ///< see store_watch.hpp
   bool has_free_thread = false;
   std::vector<std::string> former_queues;  ///< it reads these too (former_queues.hpp)
+  std::vector<std::string> pulled_queues;  ///< the broker does not count it as a consumer of these
 };
 
 /// A JSON object. docs/reference/json-output.md has its schema (`leveret inspect workers --json`).

@@ -17,7 +17,7 @@ bool gets_mark(const broker_behaviour& can, const message& m) {
 }  // namespace
 
 std::shared_ptr<work> job_starts::start(const consumed_queue& queue, delivery&& d, work::ended on_ended,
-                                        batch_collector* collector) {
+                                        batch_collector* collector, bool has_thread) {
   if (!d.msg.headers.empty()) {
     const std::optional<claimed_key> key = key_of(d.msg);
     if ((key || gets_mark(c_.can, d.msg)) && split_lines(d.msg.data.view()).size() == 2) {
@@ -33,6 +33,8 @@ std::shared_ptr<work> job_starts::start(const consumed_queue& queue, delivery&& 
   }
   if (collector != nullptr) return collector->collect(std::move(d), std::move(on_ended));
   if (queue.ordered) return ordered_work::run(std::move(d), c_.handlers, c_.events, c_.returner, std::move(on_ended));
+  // Not a message of many jobs, which would take all threads from the other queues.
+  if (has_thread && d.msg.jobs <= 1) return c_.handlers.run_reserved(std::move(d), std::move(on_ended));
   return c_.handlers.run(std::move(d), std::move(on_ended));
 }
 

@@ -18,8 +18,9 @@ class job_starts {
   job_starts(tracker_context& context, const consumed_queues& queues, held_deliveries& held)
       : c_(context), queues_(queues), held_(held) {}
 
+  /// `has_thread`: a thread is reserved for the delivery (pulls.hpp).
   [[nodiscard]] std::shared_ptr<work> start(const consumed_queue& queue, delivery&& d, work::ended on_ended,
-                                            batch_collector* collector);
+                                            batch_collector* collector, bool has_thread);
 
  private:
   using answer = std::function<void(key_answer)>;

@@ -23,7 +23,7 @@ from leveret._admin.limits.listing import in_other_lines, key_at, span
 from leveret._admin.queues.listing import known_queues, stats_of
 from leveret._admin.queues.notes import notes_of
 from leveret._admin.queues.worker_command import worker_command
-from leveret._admin.queues.workers import busy_readers, reported_job, workers
+from leveret._admin.queues.workers import busy_readers, pullers, reported_job, workers
 from leveret._admin.wording import counted, first_of, joined
 from leveret._base.clock import now
 from leveret._base.config import if_on_other_file
@@ -274,7 +274,8 @@ def _of_unseen(client: Client, queue: str | None, running: list[WorkerReport]) -
         for stats in known_queues(client, [queue] if queue else [], likely=() if queue else _lately_used(client)):
             name = main_queue(stats.name)
             waiting[name] += stats.ready
-            consumers[name] = max(consumers[name], stats.consumers or busy_readers(running, name))
+            takers = pullers(running, stats.name) or stats.consumers or busy_readers(running, name)
+            consumers[name] = max(consumers[name], takers)
             if is_ordered(stats.name) and stats.ready and not any(name + ALL_ORDERED in one.queues for one in running):
                 unread_ordered[name] = stats.name
     if queue and not waiting:

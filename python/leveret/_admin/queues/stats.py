@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from leveret._admin.jobs.stored import STATES
+from leveret._admin.queues.workers import pullers
 from leveret._base.queue_names import main_queue
 
 if TYPE_CHECKING:
@@ -86,6 +87,7 @@ def _divided(stats: QueueStats, readers: list[WorkerReport]) -> QueueStats:
         waiting = held - running
     return replace(
         stats,
+        consumers=pullers(readers, stats.name) or stats.consumers,
         ready_jobs=None if stats.ready_jobs is None else stats.ready_jobs + waiting,
         running_jobs=running if all_tell or held is not None else None,
         prefetched_jobs=waiting,

@@ -49,6 +49,8 @@ class WorkerReport(msgspec.Struct, frozen=True):
     state: str = "running"
     queues: tuple[str, ...] = ()
     """The broker's queues that it reads."""
+    pulled_queues: tuple[str, ...] = ()
+    """Those whose messages it takes one by one. RabbitMQ counts these messages as consumers, and not the worker."""
     tasks: str = ""
     threads: int = 0
     started: int = 0
@@ -123,6 +125,11 @@ def workers(client: Client) -> list[WorkerReport]:
 def busy_readers(live: Iterable[WorkerReport], queue: str) -> int:
     """Count the workers of a queue that run jobs. RabbitMQ does not count them as consumers while they have no room."""
     return sum(1 for each in live if each.running and each.state == "running" and queue in each.main_queues)
+
+
+def pullers(live: Iterable[WorkerReport], queue: str) -> int:
+    """Count the workers that take the messages of one of the broker's queues one by one."""
+    return sum(queue in each.pulled_queues for each in live)
 
 
 def reported_job(running: list[WorkerReport], id_: str) -> tuple[WorkerReport, ReportedJob] | None:

@@ -351,6 +351,7 @@ void connection::channel_method(channel& ch, const amqp_method_t& method) {
       const auto& m = *static_cast<const amqp_basic_get_ok_t*>(method.decoded);
       ch.message_.tag = m.delivery_tag;
       ch.message_.redelivered = m.redelivered != 0;
+      ch.message_.left = m.message_count;
     } else {
       const auto& m = *static_cast<const amqp_basic_return_t*>(method.decoded);
       ch.message_.reply_code = m.reply_code;

@@ -29,6 +29,7 @@ class connection;
 struct incoming {
   std::uint64_t tag = 0;
   bool redelivered = false;
+  std::uint32_t left = 0;        ///< basic.get-ok: the ready messages behind it
   std::uint16_t reply_code = 0;  ///< of a returned message
   std::string reply_text;
   std::string routing_key;

@@ -121,7 +121,7 @@ void acknowledger::caught_up(std::function<void(bool)> then) {
 bool acknowledger::secure_acks() {
   // A classic queue has no such limit. An ordered queue delivers a message only after the previous one's command.
   if (!of_.sub().state().counts || of_.sub().state().ordered) return false;
-  if (last_ack_ <= passed_on_ || last_ack_ <= written_ + kSafeFrames) return false;
+  if (last_ack_ <= passed_on_ || (!has_pulled_ && last_ack_ <= written_ + kSafeFrames)) return false;
   passed_on_ = written_ = of_.wire().settling_frames();
   caught_up([this, keep = of_.shared_from_this()](bool open) {
     if (!open) return;

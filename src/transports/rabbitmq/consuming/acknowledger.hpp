@@ -20,6 +20,8 @@ class acknowledger {
 
   void begin_consumer() noexcept { acks_.begin_consumer(); }
   void delivered() { acks_.delivered(); }
+  /// For the broker, each pulled message has a consumer of its own. So one frame may become any number of commands.
+  void count_pulls() noexcept { has_pulled_ = true; }
   /// Calls `then` at the next flush, with whether the acknowledgement was sent.
   void finish(std::uint64_t tag, small_function<void(bool)> then);
   void requeue(std::uint64_t tag);
@@ -54,6 +56,7 @@ class acknowledger {
   std::uint64_t passed_on_ = 0;  // the broker's channel holds back no frame up to this one
   std::uint64_t written_ = 0;    // no frame up to this one keeps a command open
   std::size_t asking_ = 0;       // open requests, for which closing waits
+  bool has_pulled_ = false;
   bool behind_ = false;          // the last acknowledgements may not have reached the queue: see `caught_up`
 };
 

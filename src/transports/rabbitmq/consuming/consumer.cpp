@@ -17,8 +17,9 @@ constexpr std::size_t kLooksAtOnce = 32;
 
 }  // namespace
 
-consumers::consumers(reactor& r, link& l, loop& to, operations& ops, const transport_limits& lim, random_source random)
-    : context_{r, l, to, ops, lim, std::move(random)} {
+consumers::consumers(reactor& r, link& l, loop& to, operations& ops, const transport_limits& lim, random_source random,
+                     consumer_writes writes)
+    : context_{r, l, to, ops, lim, std::move(random), std::move(writes)} {
   link::user u;
   u.on_down = [this](const failure& why) {
     lost_at_ = reactor::clock::now();
@@ -43,6 +44,11 @@ void consumers::subscribe(subscription_id id, const std::string& queue, window w
 
 void consumers::resize(subscription_id id, window w) {
   if (const auto s = subs_.find(id)) s->resize(w);
+}
+
+void consumers::pull(subscription_id id, const transport::done& then) {
+  if (const auto s = subs_.find(id)) return s->pulls().pull(then);
+  context_.events.post([then] { then({}); });
 }
 
 void consumers::unsubscribe(subscription_id id, std::function<void()> then) {
@@ -76,6 +82,13 @@ void consumers::release(const std::vector<delivery_token>& tokens, std::function
   for (const delivery_token token : tokens) {
     const deliveries::handed* const h = handed_.find(token);
     const channel_ptr from = h == nullptr ? nullptr : h->from;
+    if (from && from->sub().must_note_release()) {
+      ++noting_;
+      return from->sub().before_release([this, tokens, then = std::move(then)] {
+        --noting_;
+        release(tokens, then);
+      });
+    }
     if (!from || !(from->state().holding || from->state().quieting)) continue;
     return from->release_later(tokens.size(), [this, tokens, then = std::move(then)] { release(tokens, then); });
   }
@@ -128,7 +141,7 @@ void consumers::drain() {
 
 bool consumers::idle() const noexcept {
   const auto is_idle = [](const channel_ptr& ch) { return ch->idle(); };
-  return !rests_.expects_rest() && std::all_of(subs_.channels().begin(), subs_.channels().end(), is_idle);
+  return noting_ == 0 && !rests_.expects_rest() && std::all_of(subs_.channels().begin(), subs_.channels().end(), is_idle);
 }
 
 void consumers::close() {

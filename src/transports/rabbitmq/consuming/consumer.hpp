@@ -18,10 +18,12 @@ namespace leveret::core::rabbitmq {
 
 class consumers {
  public:
-  consumers(reactor& r, link& l, loop& to, operations& ops, const transport_limits& lim, random_source random);
+  consumers(reactor& r, link& l, loop& to, operations& ops, const transport_limits& lim, random_source random,
+            consumer_writes writes);
 
   void subscribe(subscription_id id, const std::string& queue, window w, subscriber events);
   void resize(subscription_id id, window w);
+  void pull(subscription_id id, const transport::done& then);
   void unsubscribe(subscription_id id, std::function<void()> then);
 
   /// Records that the queue was declared, and whether to declare it again if it disappears.
@@ -71,6 +73,7 @@ class consumers {
   ordered_members members_{context_, subs_};
   running_rests rests_{context_, subs_, handed_};
   std::optional<reactor::clock::time_point> lost_at_;  // of the connection, while there is none
+  std::size_t noting_ = 0;  // releases that wait for their notes
   reactor::timer_id watch_ = 0;
   std::uint64_t watched_ = 0;      // how often its timer has fired
   bool all_had_problems_ = false;  // at the link's last check

@@ -55,6 +55,7 @@ void consumer_channel::begin(std::uint32_t prefetch, std::function<void()> confi
 void consumer_channel::on_deliver(incoming&& message) {
   acks_.delivered();
   ++is_.arrivals;
+  if (message.props.type == kFillerType) return finish(message.tag, [](bool) {});
   if (!is_.leaving || (stops_idle() && starts_once(message.props.headers))) {
     return sub_->arrived(shared_from_this(), std::move(message));
   }
@@ -151,6 +152,11 @@ void consumer_channel::await_quiet(stopped then, reactor::clock::time_point unti
   auto look = [this, keep = shared_from_this(), before = is_.arrivals, until, then = std::move(then)] {
     if (is_full() || !wire_->open()) return await_quiet(then, until);
     count([this, keep, before, until, then](const call_result& r, const queue_counts& counts) {
+      if (r.done() && counts.messages == 0 && !is_full() && sub_->takes_fillers()) {
+        // The other consumers get their share.
+        const std::size_t fillers = (is_.prefetch - acks_.counts().of_consumer()) * counts.consumers;
+        return context_.writes.fill(sub_->state().queue, fillers, [this, keep, until, then] { await_quiet(then, until); });
+      }
       const bool is_quiet = !r.done() || (counts.messages == 0 && is_.arrivals == before);
       await_quiet(then, is_quiet ? reactor::clock::time_point() : until);
     });
@@ -198,11 +204,15 @@ bool consumer_channel::stops_idle() const { return !left_.empty() && sub_->state
 // If the consumer stayed, the broker would go on sending the queue's next message to it, and to no other.
 void consumer_channel::close_when_quiet(reactor::clock::time_point until) {
   if (!stops_idle()) return;
+  if (filled_ && is_.cancelling) return;  // the filler has come, and `retire` follows
   if (is_full() || is_.cancelling || !is_.consuming || !wire_->open()) return end_leaving(true);
   context_.io.after(kQuietRound, [this, keep = shared_from_this(), before = is_.arrivals, until] {
     count([this, keep, before, until](const call_result& r, const queue_counts& counts) {
-      if (!stops_idle()) return;
+      if (!stops_idle() || (filled_ && is_.cancelling)) return;
       if (!r.done()) return end_leaving(true);
+      if (counts.messages == 0 && sub_->takes_fillers() && !std::exchange(filled_, true)) {
+        return context_.writes.fill(sub_->state().queue, 1, [this, keep, until] { close_when_quiet(until); });
+      }
       const bool may_have_turn = is_.arrivals > 0 || counts.consumers == 1;
       const bool expects_message = counts.messages > 0 && may_have_turn && reactor::clock::now() < until;
       expects_message || is_.arrivals != before ? close_when_quiet(until) : sub_->lose(keep, 0, {});
@@ -235,7 +245,7 @@ void consumer_channel::come_back(std::shared_ptr<subscription> to) {
 // The acknowledger calls this again whenever it has waited for the broker.
 void consumer_channel::retire() {
   if (acks_.is_asking() || (context_.draining && acks_.secure_acks())) return;
-  if (!is_.leaving && sub_->current().get() == this) return;
+  if (!is_.leaving && (sub_->current().get() == this || sub_->pulls().uses(shared_from_this()))) return;
   if (is_.consuming || !acks_.may_close()) return;
   wire_->close();
   sub_->forget(shared_from_this());

@@ -6,6 +6,9 @@
 /// nothing, however late it is. If the queue has too few messages for that, the change is put off. Only a consumer that
 /// must end is cancelled anyway, when the queue is empty. The waiting acknowledgements follow the cancel.
 ///
+/// With `window::starts_once`, the channel fills its prefetch with *fillers*: empty messages, which every consumer
+/// drops. Not in another program's queue, whose consumers may not know them.
+///
 /// The broker sends an ordered queue to one consumer at a time, one message at a time, and to the next consumer when
 /// that one is gone. When a consumer is cancelled, the next consumer immediately gets the following message, and
 /// perhaps the unsettled message after it. When its channel or connection ends without a cancel, the unsettled message
@@ -35,7 +38,7 @@ namespace leveret::core::rabbitmq {
 struct channel_state {
   std::uint32_t prefetch = 0;
   std::uint64_t arrivals = 0;
-  bool consuming = true;    ///< false: cancelled, and kept for its unsettled deliveries
+  bool consuming = false;   ///< otherwise it pulls, or is cancelled and kept for its unsettled deliveries
   bool confirmed = false;   ///< the broker confirmed that it consumes
   bool quieting = false;    ///< about to be cancelled: nothing is sent that would make the broker deliver
   bool cancelling = false;  ///< from then until the broker has answered, or the attempt is given up
@@ -115,6 +118,7 @@ class consumer_channel final : public channel_events, public std::enable_shared_
   // While it is leaving:
   std::optional<incoming> unseen_;  // has come since
   std::uint64_t released_ = 0;      // the tag of a message that was released since, and is still here
+  bool filled_ = false;             // it has published its filler
   std::vector<stopped> left_;
 };
 

@@ -52,6 +52,7 @@ class delivery_window {
       : context_(context), all_(all), of_(of), events_(std::make_shared<subscriber>(std::move(events))) {}
 
   [[nodiscard]] const std::shared_ptr<subscriber>& events() const noexcept { return events_; }
+  [[nodiscard]] bool has_room(std::size_t size) const;
   /// Delivers the message when there is room.
   void add(const channel_ptr& from, incoming&& message);
   void add_while_stopping(const channel_ptr& from, incoming&& message);
@@ -79,8 +80,6 @@ class delivery_window {
     channel_ptr from;
     incoming message;
   };
-
-  [[nodiscard]] bool has_room(std::size_t size) const;
 
   const consumer_context& context_;
   deliveries& all_;

@@ -4,6 +4,7 @@
 #include <chrono>
 
 #include "message/crashes.hpp"
+#include "message/ids.hpp"
 #include "message/queue_names.hpp"
 
 namespace leveret::core::rabbitmq {
@@ -82,11 +83,27 @@ void subscription::retry_later(const std::string& problem) {
 void subscription::consume() {
   if (context_.broker.up() == nullptr || is_away()) return;  // it is started again with the next connection, or window
   if (is_.ordered && come_back()) return;
-  const auto ch = std::make_shared<consumer_channel>(context_, shared_from_this());
-  if (!ch->open()) return wait_for_channel();
+  const channel_ptr ch = open_channel();
+  if (!ch) return wait_for_channel();
   current_ = ch;
+  is_.is_pulled() ? pulls_.start() : begin(ch);
+}
+
+channel_ptr subscription::open_channel() {
+  auto ch = std::make_shared<consumer_channel>(context_, shared_from_this());
+  if (!ch->open()) return nullptr;
   all_.add_channel(ch);
-  begin(ch);
+  return ch;
+}
+
+bool subscription::takes_fillers() const {
+  const found_queue* const known = all_.known(is_.queue);
+  return is_.w.starts_once && known != nullptr && known->ours;
+}
+
+std::size_t subscription::pulled_queues() const {
+  const auto is_pulled = [](const auto& each) { return each.second->state().is_pulled(); };
+  return static_cast<std::size_t>(std::count_if(all_.by_id().begin(), all_.by_id().end(), is_pulled));
 }
 
 void subscription::wait_for_channel() {
@@ -115,11 +132,13 @@ bool subscription::come_back() {
 
 void subscription::begin(const channel_ptr& ch) {
   waits_since_ = reactor::clock::now();
-  ch->begin(prefetch_.wanted(is_), [this, keep = shared_from_this()] {
-    failures_ = 0;
-    tell_problem({});
-    for (const auto& then : std::exchange(when_consuming_, {})) then();
-  });
+  ch->begin(prefetch_.wanted(is_), [this, keep = shared_from_this()] { on_consuming(); });
+}
+
+void subscription::on_consuming() {
+  failures_ = 0;
+  tell_problem({});
+  for (const auto& then : std::exchange(when_consuming_, {})) then();
 }
 
 void subscription::when_consuming(std::function<void()> then) {
@@ -131,6 +150,38 @@ void subscription::when_consuming(std::function<void()> then) {
 
 void subscription::arrived(const channel_ptr& from, incoming&& message) {
   if (instead_) return instead_(from, message);
+  if (!is_.ordered) return pass_on(from, std::move(message));
+  unbegun_.clear();
+  const properties& p = message.props;
+  if (!starts_once(p.headers) || !is_unique_id(p.message_id)) return pass_on(from, std::move(message));
+  const std::int64_t returns = std::max<std::int64_t>(p.returns, 0);
+  const auto note = [&p](std::int64_t count) { return p.message_id + " " + std::to_string(count); };
+  if (returns == 0) {
+    if (!message.redelivered) unbegun_ = note(1);
+    return pass_on(from, std::move(message));
+  }
+  const std::string now = note(returns);
+  std::string next = note(returns + 1);
+  auto go_on = [this, keep = shared_from_this(), from, held = std::make_shared<incoming>(std::move(message)),
+                next = std::move(next)](bool is_unbegun) {
+    --checking_;
+    if (is_unbegun) {
+      unbegun_ = next;
+      held->props.returns = 0;
+      held->redelivered = false;
+    }
+    if (from->wire().open()) pass_on(from, std::move(*held));
+    if (const auto stopped = std::exchange(after_check_, nullptr)) stop_consumer(stopped);
+  };
+  ++checking_;
+  context_.writes.is_unbegun(is_.queue, now, std::move(go_on));
+}
+
+void subscription::before_release(std::function<void()> then) {
+  context_.writes.note_unbegun(is_.queue, std::exchange(unbegun_, {}), std::move(then));
+}
+
+void subscription::pass_on(const channel_ptr& from, incoming&& message) {
   if (context_.draining) return;  // the broker returns it when the channel closes
   if (is_.stopping) return out_.add_while_stopping(from, std::move(message));
   prefetch_.note_size(message.data.size());
@@ -139,12 +190,12 @@ void subscription::arrived(const channel_ptr& from, incoming&& message) {
   const bool once = starts_once(message.props.headers);
   carries_once_ = carries_once_ || once;
   // The worker must know of each job that would be dead if the worker were killed (worker/intake/sharing.cpp).
-  if (once && prefetch > 1) {
+  if (once && (prefetch > 1 || is_.is_pulled())) {
     out_.deliver(from, std::move(message));
   } else {
     out_.add(from, std::move(message));
   }
-  if (from != current_) return;
+  if (from != current_ || is_.is_pulled()) return;
   if (is_.ordered) all_.ordered_arrived(*this);
   if (put_off_) {
     // A larger prefetch is of no use until this one is full.
@@ -162,13 +213,13 @@ void subscription::resize(window w) {
   out_.fill();
 }
 
-// While the window accepts no messages, there is no consumer.
+// While the window accepts no messages, or they are pulled, there is no consumer.
 void subscription::change_prefetch() {
   const channel_ptr ch = current_;
   if (!ch) return;
-  const bool paused = is_.w.messages == 0;
+  const bool paused = is_.w.messages == 0 || is_.is_pulled();
   if (!ch->state().consuming && !renewing_) {
-    if (!paused && !is_over()) begin(ch);
+    if (!is_over()) paused ? pulls_.start() : begin(ch);
   } else if (paused || ch->state().prefetch != prefetch_.wanted(is_)) {
     renew(false);
   } else {
@@ -193,7 +244,7 @@ void subscription::renew(bool idle) {
     if (!stopped) return;  // it was put off; or its channel has ended, and `lose` does the rest
     renewing_ = false;
     const bool over = is_over();
-    if (!over && is_.w.messages == 0) return;  // until `resize`
+    if (!over && (is_.w.messages == 0 || is_.is_pulled())) return pulls_.start();  // no consumer until `resize`
     // Uses the same channel, because closing it would require knowing that all its acknowledgements have arrived.
     if (!over && !idle) return begin(old);
     if (current_ == old) current_ = nullptr;
@@ -215,6 +266,7 @@ void subscription::watch(std::uint64_t round, std::size_t turns) {
     warns_again_ = reactor::clock::now() + std::chrono::minutes(1);
     context_.warn("queue_not_consumed", "cannot consume queue \"" + is_.queue + "\": " + is_.problem + kWithoutLeader);
   }
+  if (ch && is_.is_pulled()) return pulls_.watch();
   if (ch && ch->state().confirmed) return ch->watch().check(heartbeat, round, turns);
   const auto waited = reactor::clock::now() - waits_since_;
   if (waited > heartbeat && is_.problem.empty()) {
@@ -235,6 +287,14 @@ void subscription::stop(std::function<void()> then) {
   is_.stopping = true;
   all_.remove(is_.id);
   cancel_retry();
+  if (checking_ > 0) {
+    after_check_ = std::move(then);
+    return;
+  }
+  pulls_.stop([this, keep = shared_from_this(), then = std::move(then)] { stop_consumer(then); });
+}
+
+void subscription::stop_consumer(std::function<void()> then) {
   out_.hand_over();  // before `then`
   const channel_ptr ch = current_;
   if (is_.ordered) return ch ? ch->leave([then](bool) { then(); }) : then();
@@ -266,11 +326,13 @@ void subscription::end(failure why) {
 
 void subscription::forget(const channel_ptr& closed) {
   all_.remove_channel(closed);
+  pulls_.forget(closed);
   if (current_ == closed) current_ = nullptr;
 }
 
 void subscription::lose(const channel_ptr& ch, std::uint16_t code, const std::string& text) {
   all_.remove_channel(ch);
+  pulls_.forget(ch);
   out_.lose(ch);
   ch->wire().close();  // after a cancel it is still open
   if (current_ != ch) return;

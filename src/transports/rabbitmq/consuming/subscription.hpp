@@ -15,6 +15,7 @@
 #include "transports/rabbitmq/consuming/consumer_channel.hpp"
 #include "transports/rabbitmq/consuming/deliveries.hpp"
 #include "transports/rabbitmq/consuming/prefetch.hpp"
+#include "transports/rabbitmq/consuming/puller.hpp"
 
 namespace leveret::core::rabbitmq {
 
@@ -39,6 +40,7 @@ class subscription : public std::enable_shared_from_this<subscription> {
   /// Null while it has no channel.
   [[nodiscard]] const channel_ptr& current() const noexcept { return current_; }
   [[nodiscard]] delivery_window& out() noexcept { return out_; }
+  [[nodiscard]] puller& pulls() noexcept { return pulls_; }
   [[nodiscard]] double mean_size() const noexcept { return prefetch_.mean_size(); }
   [[nodiscard]] bool is_classic() const;
   [[nodiscard]] bool is_diverted() const noexcept { return instead_ != nullptr; }
@@ -49,8 +51,11 @@ class subscription : public std::enable_shared_from_this<subscription> {
   [[nodiscard]] bool has_out() const { return !handed_.tokens_of(current_).empty(); }
   /// Whether its consumer must end even if a message may be on its way.
   [[nodiscard]] bool must_cancel() const {
-    return is_.stopping || must_renew_ || (is_.w.messages == 0 && !carries_once_);
+    return is_.stopping || must_renew_ || is_.is_pulled() || (is_.w.messages == 0 && !carries_once_);
   }
+  [[nodiscard]] bool takes_fillers() const;
+  /// How many subscriptions of the transport pull their messages.
+  [[nodiscard]] std::size_t pulled_queues() const;
 
   /// Does nothing if it has a channel, or is about to get one.
   void start();
@@ -65,7 +70,15 @@ class subscription : public std::enable_shared_from_this<subscription> {
   void cancel_retry() { context_.io.cancel(timer_); }
   void end(failure why);
 
-  // For its channels.
+  /// Calls `then` when a delivery of this subscription may return to its queue.
+  void before_release(std::function<void()> then);
+  [[nodiscard]] bool must_note_release() const noexcept { return !unbegun_.empty(); }
+
+  // For its channels and its puller.
+  /// Returns null if no channel is free.
+  [[nodiscard]] channel_ptr open_channel();
+  /// The broker has confirmed a consumer, or has answered the puller.
+  void on_consuming();
   void arrived(const channel_ptr& from, incoming&& message);
   /// `try_again`: when more messages have come.
   void give_up_renewal(bool try_again) noexcept;
@@ -83,6 +96,8 @@ class subscription : public std::enable_shared_from_this<subscription> {
   [[nodiscard]] bool come_back();
   void begin(const channel_ptr& ch);
   void change_prefetch();
+  void pass_on(const channel_ptr& from, incoming&& message);
+  void stop_consumer(std::function<void()> then);
 
   const consumer_context& context_;
   subscriptions& all_;
@@ -91,13 +106,17 @@ class subscription : public std::enable_shared_from_this<subscription> {
   delivery_window out_;
   const receiver instead_;
   prefetch_rule prefetch_{context_.lim};
+  puller pulls_{context_, *this};
   channel_ptr current_;
+  std::string unbegun_;  // the note for its delivery, if that is an ordered job that starts once and has not begun
   std::vector<std::function<void()>> when_consuming_;
   bool starting_ = false;      // checking the queue, or waiting to try again
   bool renewing_ = false;      // the old consumer is being cancelled
   bool must_renew_ = false;    // the cancel cannot be put off
   bool put_off_ = false;       // the prefetch is to change, or the queue is paused, but the cancel was not safe
   bool carries_once_ = false;  // a job that may start only once has come
+  std::size_t checking_ = 0;   // messages that wait for the answer whether they have begun
+  std::function<void()> after_check_;  // the argument of a `stop` that waits for it
   std::uint32_t failures_ = 0;
   reactor::timer_id timer_ = 0;
   reactor::clock::time_point waits_since_ = reactor::clock::now();  // for the broker's confirmation that it consumes

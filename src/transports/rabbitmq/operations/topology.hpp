@@ -35,6 +35,7 @@ inline constexpr const char* kLost = "leveret.lost";  ///< a queue, and the exch
 inline constexpr std::size_t kMaxQueueName = 255 - 2 * kDelayLevels;
 inline constexpr const char* kDeadType = "leveret.dead";
 inline constexpr const char* kNdjson = "application/x-ndjson";
+inline constexpr const char* kFillerType = "leveret.filler";  ///< see consumer_channel.hpp
 inline constexpr const char* kResultsType = "leveret.results";
 inline constexpr const char* kProgressHeader = "x-leveret-progress";  ///< in a message to a reply queue: the job's id
 inline constexpr const char* kRunningPrefix = "leveret.running.";

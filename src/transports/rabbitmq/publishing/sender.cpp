@@ -18,6 +18,7 @@ constexpr std::uint32_t kMaxUnits = (1u << kDelayLevels) - 1;
 // After this time, checks the binding of a queue to the delay levels again, because the queue may have been deleted and
 // declared again.
 constexpr std::chrono::seconds kDelaysChecked{10};
+constexpr std::chrono::seconds kFillTimeout{1};
 
 std::string to_queue(const std::string& queue) { return "to \"" + queue + "\""; }
 
@@ -248,6 +249,21 @@ void sender::publish(std::vector<message> messages, reactor::clock::time_point d
   }
   publisher_.set_deadline(group, deadline);
   send(messages, group, 0, false);
+}
+
+void sender::fill(const std::string& queue, std::size_t count, std::function<void()> then) {
+  if (count == 0) return then();
+  const auto group = std::make_shared<publish_group>(
+      reactor_, count, [then = std::move(then)](const std::vector<publish_end>&) { then(); });
+  publisher_.set_deadline(group, reactor::clock::now() + kFillTimeout);
+  std::vector<outgoing> fillers(count);
+  for (std::size_t i = 0; i < count; ++i) {
+    fillers[i].routing_key = queue;
+    fillers[i].props.type = kFillerType;
+    fillers[i].group = group;
+    fillers[i].index = i;
+  }
+  publisher_.publish(std::move(fillers));
 }
 
 // ---- settling ----

@@ -36,6 +36,8 @@ class sender {
   /// Publishes messages, and dead records to their dead queues. Calls `then` when everything is confirmed, or with the
   /// first failure.
   void replace_dead(std::vector<message> messages, std::vector<dead_job> stay, std::function<void(maybe_failure)> then);
+  /// As `consumer_writes::fill`.
+  void fill(const std::string& queue, std::size_t count, std::function<void()> then);
   /// `then` gets the queue of a settlement whose dead records are packed.
   void on_packed(std::function<void(const std::string&)> then) { on_packed_ = std::move(then); }
   [[nodiscard]] bool idle() const { return settling_ == 0 && delayed_ == 0 && replies_.idle(); }

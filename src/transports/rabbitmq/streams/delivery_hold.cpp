@@ -15,6 +15,9 @@ subscriber delivery_hold::guard(subscription_id id, subscriber events) {
   };
   guarded.on_lost = [self, to](std::vector<delivery_token> tokens) { self->lose(*to, std::move(tokens)); };
   guarded.on_ended = to->on_ended;
+  guarded.on_ready = [self, to](std::uint64_t messages) {
+    if (self->open_ && to->on_ready) to->on_ready(messages);
+  };
   return guarded;
 }
 
