@@ -80,6 +80,8 @@ struct transport_limits {
   std::chrono::milliseconds reconnect_max{10'000};
   /// How long RabbitMQ may need to save a new queue: see unsaved_queues.hpp.
   std::chrono::milliseconds new_queue_wait{1'200};
+  /// RabbitMQ's default of consumer_timeout. A consumer that it applies to warns after two thirds of it.
+  std::chrono::milliseconds consumer_timeout{1'800'000};
   std::chrono::milliseconds lease{30'000};
   std::chrono::milliseconds sending_lease{10'000};  ///< see store_claims.hpp
   std::chrono::milliseconds renew{10'000};
@@ -208,6 +210,8 @@ class transport : public backend {
   /// properties than Leveret declares (RabbitMQ: a classic queue, or other arguments).
   struct declared {
     bool ours = true;
+    /// If a job of this queue starts again after `transport_limits::consumer_timeout`: the remedy. Otherwise empty.
+    std::string for_long_jobs = {};
   };
   virtual void declare(const std::string& queue, reply<declared> then) = 0;
 

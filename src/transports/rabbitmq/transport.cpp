@@ -147,7 +147,8 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
         declare_queue(operations_, queue, {expires()}, [this, queue, answer](found_queue found, maybe_failure why) {
           if (why) return answer(declared{found.ours}, std::move(why));
           consumers_.note(queue, found);
-          const auto tell = [answer, found] { answer(declared{found.ours}, {}); };
+          const declared is{found.ours, remedy_for_long_jobs(consuming_, queue, found)};
+          const auto tell = [answer, is] { answer(is, {}); };
           if (cancellations_.watched()) notes_.note_read(queue, found);
           found.created && !cancellations_.watched() ? notes_.note_created(queue, tell) : tell();
         });

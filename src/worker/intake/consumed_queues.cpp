@@ -35,6 +35,18 @@ std::uint32_t first_most(const tracker_context& c, const consumed_queue& queue) 
   return std::max(most / queue.window_shares(), 1u);
 }
 
+/// For tasks that expect to run for longer than the broker allows.
+void warn_of_long_tasks(const tracker_context& c, const consumed_queue& queue, const std::string& remedy) {
+  if (remedy.empty() || c.settings.tasks == nullptr || !queue.may_have_shards()) return;
+  for (const auto& task : c.settings.tasks->tasks()) {
+    const std::string_view its_queue = task->queue.empty() ? kNativeQueue : std::string_view(task->queue);
+    if (its_queue != queue.name || task->hard_limit <= transport_limits{}.consumer_timeout) continue;
+    c.log.log(LEVERET_WARNING, "job_too_long", {},
+              "a job of task \"" + task->name + "\" may run for over 30 minutes, after which RabbitMQ starts it again "
+                  "by default: " + remedy);
+  }
+}
+
 }  // namespace
 
 void consumed_queues::start(std::function<void(maybe_failure)> ready) {
@@ -147,7 +159,7 @@ void consumed_queues::subscribe_next(std::size_t index, std::function<void(maybe
     return;
   }
   const std::string name = queues_[index]->name;
-  c_.broker.declare(name, [this, index, ready = std::move(ready)](transport::declared is, maybe_failure why) mutable {
+  c_.broker.declare(name, [this, index, ready = std::move(ready)](const transport::declared& is, maybe_failure why) mutable {
     if (why) {
       ready(std::move(why));
       return;
@@ -159,6 +171,7 @@ void consumed_queues::subscribe_next(std::size_t index, std::function<void(maybe
                                        "Leveret declares; delete it, or send to another queue"});
       return;
     }
+    warn_of_long_tasks(c_, queue, is.for_long_jobs);
     const bool for_others = !c_.can.is_database && !c_.settings.settling.default_task.empty();
     if (for_others && is.ours && queue.may_have_shards()) {
       c_.log.log(LEVERET_INFO, "queue_of_leveret", {},
@@ -312,7 +325,7 @@ consumed_queue* consumed_queues::subscribe_declared(consumed_queue& queue) {
 
 void consumed_queues::consume(consumed_queue& queue) {
   if (c_.stopping) return;
-  c_.broker.declare(queue.name, [this, &queue](transport::declared, maybe_failure failed) {
+  c_.broker.declare(queue.name, [this, &queue](const transport::declared&, maybe_failure failed) {
     if (c_.stopping) return;
     if (failed) {
       ++subscribed_;  // on_subscription_ended subtracts it again

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "base/text.hpp"
 #include "transports/refused_login.hpp"
 
 namespace leveret::core::rabbitmq {
@@ -103,6 +104,13 @@ void link::lost_further(const connection* which, bool was_open, const failure& w
   if (was_open) return connection_->cut(why.text);
   out_of_channels_ = "all channels of the connection are in use, and a further connection has failed: " + why.text;
   reactor_.after(kFurtherAgain, [this] { out_of_channels_.clear(); });
+}
+
+bool link::has_queue_timeouts() const {
+  std::string_view words = server_;  // "RabbitMQ 3.10.8"
+  take_until(words, ' ');
+  const int major = parse_number<int>(take_until(words, '.')).value_or(0);
+  return std::pair(major, parse_number<int>(take_until(words, '.')).value_or(0)) >= std::pair(3, 12);
 }
 
 void link::watch() {

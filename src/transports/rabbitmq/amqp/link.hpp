@@ -73,6 +73,8 @@ class link {
   [[nodiscard]] bool needed() const noexcept { return needed_; }
   [[nodiscard]] bool ended() const noexcept { return closing_ && !connection_ && further_.empty(); }
   [[nodiscard]] const std::string& server() const noexcept { return server_; }
+  /// Whether the server lets a queue's arguments decide how long a consumer may keep a message: from 3.12 on.
+  [[nodiscard]] bool has_queue_timeouts() const;
   [[nodiscard]] std::size_t server_count() const noexcept { return servers_.size(); }
 
   /// Closes the connection at the end of the round, and tries the URL's next server. Returns false if the URL has no

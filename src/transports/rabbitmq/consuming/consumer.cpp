@@ -111,8 +111,22 @@ void consumers::watch() {
     const std::size_t turns = (subs_.by_id().size() + kLooksAtOnce - 1) / kLooksAtOnce;
     for (const auto& [id, s] : std::unordered_map(subs_.by_id())) s->watch(watched_, turns);
     members_.rebalance();
+    warn_of_long_jobs();
     watch();
   });
+}
+
+void consumers::warn_of_long_jobs() {
+  const auto age = context_.lim.consumer_timeout * 2 / 3;
+  for (const channel_ptr& ch : handed_.take_overdue(age)) {
+    const std::string& queue = ch->sub().state().queue;
+    const found_queue* const known = subs_.known(queue);
+    const std::string remedy = remedy_for_long_jobs(context_.broker, queue, known == nullptr ? found_queue{} : *known);
+    if (remedy.empty()) continue;
+    context_.warn("job_too_long", "a job of \"" + queue + "\" has run for " + in_seconds(age) +
+                                      "; by default RabbitMQ starts it again after " +
+                                      in_seconds(context_.lim.consumer_timeout) + ": " + remedy);
+  }
 }
 
 // Only if no queue is consumed and no job runs. The messages return when the connection is closed.

@@ -65,6 +65,7 @@ class consumers {
 
  private:
   void watch();
+  void warn_of_long_jobs();
   [[nodiscard]] bool is_stuck();
 
   consumer_context context_;

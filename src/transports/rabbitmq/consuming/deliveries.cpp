@@ -83,6 +83,18 @@ std::vector<delivery_token> deliveries::tokens_of(const channel_ptr& from) const
   return tokens;
 }
 
+std::unordered_set<channel_ptr> deliveries::take_overdue(reactor::clock::duration age) {
+  const auto now = reactor::clock::now();
+  std::unordered_set<channel_ptr> overdue;
+  for (auto& [token, h] : handed_) {
+    if (h.seen == reactor::clock::time_point()) h.seen = now;
+    if (h.seen > now - age) continue;
+    h.seen = reactor::clock::time_point::max();
+    overdue.insert(h.from);
+  }
+  return overdue;
+}
+
 void deliveries::note_unseen(const std::vector<std::string>& ids) {
   if (unseen_.size() >= kMaxUnseen) unseen_.clear();
   for (const std::string& id : ids) ++unseen_[id];

@@ -6,6 +6,7 @@
 #include <optional>
 #include <string>
 #include <unordered_map>
+#include <unordered_set>
 #include <utility>
 #include <vector>
 
@@ -21,6 +22,7 @@ class deliveries {
     std::uint64_t tag;
     std::size_t size;
     bool settling;
+    reactor::clock::time_point seen = {};  ///< by `take_overdue`; `max` after it was returned there
   };
 
   explicit deliveries(const consumer_context& context) : context_(context) {}
@@ -31,6 +33,8 @@ class deliveries {
   std::optional<handed> remove(delivery_token token);
   /// In ascending order.
   [[nodiscard]] std::vector<delivery_token> tokens_of(const channel_ptr& from) const;
+  /// Call it regularly. Returns the channels of deliveries that it first saw `age` ago, once for each delivery.
+  [[nodiscard]] std::unordered_set<channel_ptr> take_overdue(reactor::clock::duration age);
   [[nodiscard]] bool empty() const noexcept { return handed_.empty(); }
   void clear() noexcept { handed_.clear(); }
   /// These messages were lost with a channel before the worker got them. The broker counts that as a return, although

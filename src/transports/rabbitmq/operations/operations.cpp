@@ -298,19 +298,30 @@ void look_for_classic(operation& op, const declaring& s) {
 // The queue exists. Compares it with Leveret's declaration: the broker closes the channel if they differ, and changes
 // nothing.
 void compare_queue(operation& op, const declaring& s) {
-  op.declare(declaration::full(s->queue, s->options.reply_expires_ms), [&op, s](const call_result& r) {
+  declaration ours =
+      s->found.untimed ? declaration::untimed(s->queue) : declaration::full(s->queue, s->options.reply_expires_ms);
+  op.declare(std::move(ours), [&op, s](const call_result& r) {
     if (r.done()) {
       declare_dead(op, s, [s](operation& same) { declare_done(same, s); });
       return;
     }
-    s->found.ours = false;
     op.fresh_channel();
+    // Up to 4.2, RabbitMQ does not compare this argument.
+    const bool is_timeout = r.text.find(kConsumerTimeout) != std::string::npos;
+    if (is_timeout && !std::exchange(s->found.untimed, true)) return compare_queue(op, s);
+    s->found.ours = false;
     if (r.code == AMQP_NOT_FOUND) return create_queue(op, s);  // deleted in the meantime
     look_for_classic(op, s);
   });
 }
 
 }  // namespace
+
+std::string remedy_for_long_jobs(const link& to, const std::string& queue, const found_queue& found) {
+  if (!to.has_queue_timeouts()) return "set consumer_timeout = MILLISECONDS in rabbitmq.conf, or upgrade to RabbitMQ 3.12";
+  if (found.ours && !found.untimed) return {};
+  return std::string("run leveret setup ") + (found.ours ? "--queue " : "--external-queue ") + base_queue(queue);
+}
 
 void declare_queue(operations& ops, const std::string& queue, const declare_options& options,
                    std::function<void(found_queue, maybe_failure)> then) {

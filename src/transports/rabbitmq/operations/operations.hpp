@@ -129,9 +129,13 @@ class operations {
 struct found_queue {
   bool ours = true;          ///< exactly as Leveret declares it
   bool classic = false;      ///< known not to count deliveries
+  bool untimed = false;      ///< ours, but known to lack `kLongestJob`
   bool created = false;      ///< it did not exist before
   bool can_be_read = false;  ///< otherwise it may not run yet, so a reader must declare it again
 };
+
+/// As `transport::declared::for_long_jobs`.
+[[nodiscard]] std::string remedy_for_long_jobs(const link& to, const std::string& queue, const found_queue& found);
 
 struct declare_options {
   std::int64_t reply_expires_ms = 0;

@@ -67,6 +67,9 @@ amqp_queue_declare_t* declaration::method() {
       arguments_.integer("x-expires", number_).integer("x-max-length-bytes", kReplyBytes);
       break;
     case kind::work:
+      arguments_.integer(kConsumerTimeout, kLongestJob);
+      [[fallthrough]];
+    case kind::untimed:
       target_ = dead_queue(queue_);
       arguments_.integer("x-delivery-limit", kDeliveryLimit)
           .text("x-dead-letter-exchange", "")
@@ -81,7 +84,7 @@ amqp_queue_declare_t* declaration::method() {
       target_ = queue_.substr(std::min(queue_.find('.', std::strlen(kRunningPrefix)), queue_.size() - 1) + 1);
       arguments_.integer("x-message-ttl", kRunningKept)
           .integer("x-expires", kRunningExpires)
-          .integer("x-consumer-timeout", kRunningLongest)
+          .integer(kConsumerTimeout, kLongestJob)
           .text("x-dead-letter-exchange", "")
           .text("x-dead-letter-routing-key", target_)
           .text("x-dead-letter-strategy", "at-least-once")

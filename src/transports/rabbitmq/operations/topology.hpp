@@ -39,12 +39,13 @@ inline constexpr const char* kFillerType = "leveret.filler";  ///< see consumer_
 inline constexpr const char* kResultsType = "leveret.results";
 inline constexpr const char* kProgressHeader = "x-leveret-progress";  ///< in a message to a reply queue: the job's id
 inline constexpr const char* kRunningPrefix = "leveret.running.";
-/// In milliseconds: how long the queue keeps a message that its worker does not have; how long it exists without a
-/// worker; and how long the worker may have a message (since RabbitMQ 3.12), because policies for the jobs' queue do
-/// not apply.
+/// In milliseconds: how long the queue keeps a message that its worker does not have, and how long it exists without a
+/// worker.
 inline constexpr std::int64_t kRunningKept = 10'000;
 inline constexpr std::int64_t kRunningExpires = 3'600'000;
-inline constexpr std::int64_t kRunningLongest = 30LL * 86'400'000;
+/// How long a worker may have a message, in milliseconds. RabbitMQ ignores it before 3.12.
+inline constexpr std::int64_t kLongestJob = 30LL * 86'400'000;
+inline constexpr const char* kConsumerTimeout = "x-consumer-timeout";
 inline constexpr const char* kDisk = "leveret.disk";  ///< see acknowledger.cpp
 inline constexpr const char* kLockPrefix = "leveret.lock.";
 inline constexpr std::int64_t kLockExpires = 5'000;  ///< milliseconds for which an unused lock's queue stays
@@ -72,6 +73,8 @@ class declaration {
   [[nodiscard]] static declaration passive(std::string queue) { return {kind::passive, std::move(queue), 0}; }
   /// Declares a queue for jobs, dead jobs or replies, depending on its name.
   [[nodiscard]] static declaration full(std::string queue, std::int64_t reply_expires_ms);
+  /// A queue for jobs that was created without `kLongestJob`.
+  [[nodiscard]] static declaration untimed(std::string queue) { return {kind::untimed, std::move(queue), 0}; }
   [[nodiscard]] static declaration level(std::uint32_t level);
   [[nodiscard]] static declaration lock(std::string queue) { return {kind::lock, std::move(queue), 0}; }
 
@@ -79,7 +82,7 @@ class declaration {
   [[nodiscard]] amqp_queue_declare_t* method();
 
  private:
-  enum class kind { passive, work, empty, dead, reply, level, running, lock };
+  enum class kind { passive, work, untimed, empty, dead, reply, level, running, lock };
   declaration(kind k, std::string queue, std::int64_t number) : kind_(k), queue_(std::move(queue)), number_(number) {}
 
   kind kind_;
