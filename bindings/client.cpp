@@ -52,13 +52,14 @@ using python_claim = std::optional<std::tuple<std::string, int, std::int64_t>>;
 void make_envelope(timed_envelope* self, std::string queue, std::int64_t delay_ms, std::optional<core::unix_ms> at_ms,
                    bool want_results, std::uint32_t shards, const python_claim& claim, std::string ended,
                    std::uint32_t max_crashes, std::string chosen_id, std::string message_id,
-                   std::string_view strict_key) {
+                   std::string_view strict_key, bool id_is_label) {
   new (self) timed_envelope{{std::move(queue)}, {delay_ms, at_ms.value_or(0)}};
   self->to.want_results = want_results;
   self->to.shards = shards;
   self->to.ended = std::move(ended);
   self->to.max_crashes = max_crashes;
   self->to.chosen_id = std::move(chosen_id);
+  self->to.id_is_label = id_is_label;
   self->to.id = std::move(message_id);
   if (!strict_key.empty()) self->to.turn = core::turn_gate(self->to.queue, core::key_text_of_string(strict_key));
   if (!claim) return;
@@ -228,7 +229,7 @@ void init_client(nb::module_& m) {
       .def("__init__", &make_envelope, nb::arg("queue"), nb::kw_only(), nb::arg("delay_ms") = 0,
            nb::arg("at_ms") = nb::none(), nb::arg("want_results") = true, nb::arg("shards") = 1,
            nb::arg("claim") = nb::none(), nb::arg("ended") = "", nb::arg("max_crashes") = 0, nb::arg("chosen_id") = "",
-           nb::arg("message_id") = "", nb::arg("strict_key") = "")
+           nb::arg("message_id") = "", nb::arg("strict_key") = "", nb::arg("id_is_label") = false)
       .def_prop_ro("queue", [](const timed_envelope& self) { return self.to.queue; })
       .def_prop_ro("chosen_id", [](const timed_envelope& self) { return self.to.chosen_id; })
       .def("can_share_message", &can_share_message, nb::arg("other"));

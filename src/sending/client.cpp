@@ -112,6 +112,11 @@ void client::state::hand_over(const envelope& e, std::string_view group, std::st
   }
   if (!e.turn.empty()) check_turns();
   if (!e.once.key.empty()) check_claims();
+  if (!e.chosen_id.empty() && !keeps_results && !e.id_is_label) {
+    throw unsupported("cannot send a job with the id \"" + e.chosen_id + "\": " + broker->where() +
+                      " cannot tell whether another job has it; leave out the id, or add ?results=postgresql://… or "
+                      "?results=redis://… to the URL, for workers too");
+  }
   // Two calls, because a single call with a condition inside would copy the envelope of each job.
   const bool claims_id = !e.chosen_id.empty() && e.once.key.empty() && keeps_results;
   const bool taken = claims_id ? one_by_one.send(claiming_id(e), group, line, std::move(then))

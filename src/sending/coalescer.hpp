@@ -57,6 +57,7 @@ struct envelope {
   /// The number of jobs in one call, if they have a message of their own; then `id` is the id of that message.
   std::uint32_t jobs = 1;
   std::string turn{};  ///< the gate at which the single job of the message waits for its turn (turns.hpp); empty: none
+  bool id_is_label = false;  ///< `chosen_id` is sent even if the broker cannot keep a second job from having it
 
   /// The same for a large message.
   [[nodiscard]] envelope for_large() const {

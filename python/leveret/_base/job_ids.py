@@ -19,6 +19,12 @@ _MADE = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{1
 _CHOSEN = re.compile(r"[^\x00-\x20\x7f/\"\\]{1,250}")
 
 
+class Label(str):
+    """A chosen id that is sent even if the broker cannot keep a second job from having it, as Celery's `task_id` is."""
+
+    __slots__ = ()
+
+
 def is_made(message: str) -> bool:
     """Tell whether Leveret made a message's id. Otherwise an application or another program chose it."""
     return _MADE.match(message) is not None

@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias, TypedDict, cast
 
 from leveret._base.durations import milliseconds, moment, seconds
-from leveret._base.job_ids import uuid_as_text
+from leveret._base.job_ids import Label, uuid_as_text
 from leveret._options.headers import checked_headers
 from leveret._options.keys import constant_key
 from leveret._options.limits import Limit, checked_limits
@@ -268,7 +268,7 @@ def _exceptions(value: Any, name: str) -> tuple[type[BaseException], ...]:
 def check_id(chosen: Any) -> str:
     """Return an id that the application chose for a job. Raises TypeError or ValueError if it cannot be one."""
     stored_id(chosen)
-    return str(chosen)
+    return chosen if isinstance(chosen, Label) else str(chosen)
 
 
 def stored_id(chosen: Any) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
+from leveret._base.job_ids import Label
 from leveret._base.queue_names import STRICT, ordered_queue
 from leveret._options.headers import NO_HEADERS
 from leveret._options.idempotency import Once
@@ -98,6 +99,7 @@ class Settings(NamedTuple):
             ended=ended,
             max_crashes=self.max_crashes,
             chosen_id=chosen_id,
+            id_is_label=isinstance(chosen_id, Label),
             message_id=message,
             strict_key=key if key and self.ordered == "strict" else "",
         )

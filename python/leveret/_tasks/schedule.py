@@ -79,6 +79,7 @@ class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
             ended=self.ended,
             max_crashes=self.max_crashes,
             chosen_id=chosen_id,
+            id_is_label=True,  # only the leader sends it, and a refusal would stop the schedule
             message_id=message,
             strict_key=self.strict_key,
         )

@@ -6,7 +6,7 @@ from typing import Any
 import leveret
 from leveret import _core
 from leveret._admin.jobs.steps import steps_gate
-from leveret._base.job_ids import split_id
+from leveret._base.job_ids import Label, split_id
 from leveret._jobs.steps_format import STEP, WAKE_UP, entries
 from leveret._tasks.publishing import connection_of
 from leveret.celery import _flows, _walking, states
@@ -57,7 +57,7 @@ class Abandoned(leveret.Middleware):
             for group in large_groups(step):
                 _walking.order_parts(self._app, group, {"result": result})
             for task in tasks(step):
-                sender.options(id=stored_id(task["id"])).send(result)
+                sender.options(id=Label(stored_id(task["id"]))).send(result)
 
     def _call_back(self, steps: list[Node], root: str | None, end: End) -> None:
         for step, errbacks in errbacks_of(steps):

@@ -15,7 +15,7 @@ from uuid import NAMESPACE_OID, uuid5
 
 import leveret
 from leveret._base import config
-from leveret._base.job_ids import is_made, shown_id, split_id
+from leveret._base.job_ids import Label, is_made, shown_id, split_id
 from leveret._jobs.states import UNSEEN
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.registry import registry_of
@@ -403,15 +403,15 @@ class Broker:
         # A chain may send the job later, and a cancellation does not apply to later jobs. So leave a mark, which the
         # chain looks for after its send, and the job before it starts. Then cancel again: the send may have come first.
         stand_in = native.tasks[_flows.SKIP].options(transaction=False)
-        stand_in.options(id=_mark_of(job), delay=60).send(None).cancel()
+        stand_in.options(id=Label(_mark_of(job)), delay=60).send(None).cancel()
         view = client.look_up(f"{message}/{line}", quick=True)
         if view.state == "pending" and view.traced:
             # It waits in RabbitMQ, or has started since its worker's last report. The next report tells which.
             stand_in.options(delay=_AFTER_REPORT, priority="high", headers={HEADER: {"revoked": job}}).send(None)
         elif view.state in UNSEEN:
-            stand_in.options(id=_mark_of(job, "unsent"), delay=60).send(None).cancel()
+            stand_in.options(id=Label(_mark_of(job, "unsent")), delay=60).send(None).cancel()
             # So that its state is REVOKED. On RabbitMQ that takes a worker, so this job must not wait.
-            stand_in.options(id=job, priority="high").send(revoked())
+            stand_in.options(id=Label(job), priority="high").send(revoked())
         client.cancel([f"{message}/{line}"], terminate)
 
     def _end_if_waiting(self, job: str) -> None:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 from leveret._base.errors import Outage
+from leveret._base.job_ids import Label
 from leveret._types.annotations import signature_of
 from leveret.celery import _sending, _sentry, states
 from leveret.celery._failures import End, marker
@@ -179,7 +180,7 @@ class Launch:
         sent: list[leveret.Job[Any]] = []
         try:
             for part in split(app, chain):
-                sent.append(_walker(app, part, added).options(id=part["id"]).send(part, self._root, self._parent))  # noqa: PERF401 - an error must find them
+                sent.append(_walker(app, part, added).options(id=Label(part["id"])).send(part, self._root, self._parent))  # noqa: PERF401 - an error must find them
             if self._start is None:
                 _walker(app, chain, added).options(ignore_result=True).send(chain, self._root, self._parent)
             else:

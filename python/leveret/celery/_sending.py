@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
+from leveret._base.job_ids import Label
 from leveret._tasks.spec import spec_of
 from leveret._types.encoding import to_builtins
 from leveret.celery import _sentry, signals
@@ -252,7 +253,7 @@ def call_of(app: Any, job: Prepared) -> leveret.Args[Any]:
     app.broker.check_queue(options["queue"])
     for name in options.keys() & {"delay", "expires"}:
         options = {**options, name: max(options[name] - max(time.time() - job["made"], 0), _SHORTEST)}
-    sender = app.broker.sender(job["task"], options).options(id=stored_id(job["id"]))
+    sender = app.broker.sender(job["task"], options).options(id=Label(stored_id(job["id"])))
     args, kwargs = for_each(sendable, job["args"], job["kwargs"])
     call: leveret.Args[Any] = sender.args(*args, **kwargs)
     return call

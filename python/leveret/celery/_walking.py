@@ -15,6 +15,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 import leveret
+from leveret._base.job_ids import Label
 from leveret._jobs.states import UNFINISHED
 from leveret._jobs.steps_format import STEP, entries, read_step
 from leveret._workflows.children.groups import Group
@@ -244,10 +245,10 @@ class _Walk:
         native = self._app.leveret
         sender = native.tasks[_flows.SKIP].options(queue=self._job.queue, priority="high")
         try:
-            self._start("skipped", (sender.options(id=each).args(result) for each in left), left)
+            self._start("skipped", (sender.options(id=Label(each)).args(result) for each in left), left)
         except ValueError:  # another job has one of the ids
             free = [each for each in dict.fromkeys(left) if native.job(each).state() not in UNFINISHED]
-            self._start("skipped others", (sender.options(id=each).args(result) for each in free), free)
+            self._start("skipped others", (sender.options(id=Label(each)).args(result) for each in free), free)
 
 
 def order_parts(app: Any, group: Node, order: dict[str, Any]) -> list[bool]:

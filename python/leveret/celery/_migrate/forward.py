@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import NAMESPACE_OID, uuid5
 
 from leveret import _core
-from leveret._base.job_ids import split_id
+from leveret._base.job_ids import Label, split_id
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
 from leveret.celery import _flows
@@ -194,7 +194,7 @@ class Forward:
             sender = call.sender
         else:
             call = self._walker(job, following)
-            sender = call.sender.options(id=f"migrated-{uuid5(NAMESPACE_OID, job_id).hex}", ignore_result=True)
+            sender = call.sender.options(id=Label(f"migrated-{uuid5(NAMESPACE_OID, job_id).hex}"), ignore_result=True)
         send = spec_of(sender).prepared(call.positional, call.keywords)
         return _Job(job_id, task, send, job if is_alone else None)
 
