@@ -338,16 +338,20 @@ class Broker:
             self._senders[task] = options, sender
         return sender
 
-    def purge(self, queues: Iterable[str]) -> int:
-        """Delete the jobs that wait in queues, and return how many. Raises Unsupported for a queue of Celery's."""
-        from leveret._admin.actions.purge import purge
+    def purge(self, queues: Iterable[str]) -> tuple[int, str]:
+        """Delete the jobs that wait in queues. Return how many, and what stays.
+
+        Raises Unsupported for a queue of Celery's.
+        """
+        from leveret._admin.actions.purge import purge, stays_scheduled
         from leveret._base.long_action import logged
 
         for queue in (names := list(queues)):
             self.check_queue(queue)
         client, action = connection_of(self.native).client(), logged()
+        stays = stays_scheduled(client) if names else ""
         counts = (purge(client, queue, action).jobs for queue in names if not action.stopped)
-        return action.checked("deleted", action.change("deleting", None, lambda: sum(counts)))
+        return action.checked("deleted", action.change("deleting", None, lambda: sum(counts))), stays
 
     def refusal_of_queue(self, queue: str) -> leveret.Unsupported | None:
         """Return the error for a queue of RabbitMQ that exists although Leveret has not declared it."""

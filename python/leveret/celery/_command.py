@@ -371,16 +371,20 @@ def doctor(management: str | None, as_json: bool) -> int:
     return 0 if is_sound else 1
 
 
-def _purge(options: dict[str, Any], *, waits: bool = False) -> None:
+def _purge(options: dict[str, Any], *, waits: bool = False) -> int:
+    """Purge the queues, and return the exit code."""
     app, _ = _loaded("", {})
     if waits:
         wait_for_broker(app)
     queues = _chosen(options, purged_queues(app.conf))
     if queues and not options["force"]:
         click.confirm(f"Delete all jobs that wait in {', '.join(queues)}?", abort=True, err=True)
-    count = app.broker.purge(queues)
+    count, stays = app.broker.purge(queues)
     text = f"Purged {counted(count, 'message')} from {counted(len(queues), 'known task queue')}."
     print(json.dumps({"queues": queues, "jobs": count}) if options["as_json"] else text, flush=True)
+    if stays:
+        click.echo(stays, err=True)
+    return int(bool(stays))
 
 
 @command.command(epilog="Example: leveret celery -A proj purge -f -Q mail")
@@ -388,9 +392,9 @@ def _purge(options: dict[str, Any], *, waits: bool = False) -> None:
 @click.option("-Q", "--queues", metavar="A,B", help="The queues. Default: task_queues, or else the default one.")
 @click.option("-X", "--exclude-queues", metavar="A,B", help="The queues to leave as they are.")
 @_common.as_json
-def purge(**options: Any) -> None:
+def purge(**options: Any) -> int:
     """Delete the jobs that wait, also those with a countdown. This cannot be undone."""
-    _purge(options)
+    return _purge(options)
 
 
 @command.command(epilog="Example: leveret celery -A proj call proj.add -a '[2, 3]'")

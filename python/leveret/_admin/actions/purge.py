@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from leveret import _core
 from leveret._admin.actions.pauses import note_purged
 from leveret._admin.queues.listing import family, maybe, side_queues
+from leveret._admin.wording import counted
 from leveret._base.errors import NotFound
 from leveret._base.long_action import LongAction
 from leveret._base.queue_names import dead_queue, is_suspects, suspects_queue
@@ -16,6 +17,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from leveret._core import Client
+
+_DELAY_LEVEL = "leveret.delay.32ms.v2."
 
 
 class Purged(NamedTuple):
@@ -35,6 +38,28 @@ def purge(client: Client, name: str, action: LongAction | None = None) -> Purged
         messages = client.purge_parts([*dict.fromkeys(parts)], progress)
     note_purged(client, [name])
     return Purged(messages, progress.jobs - before)
+
+
+def stays_scheduled(client: Client) -> str:
+    """Say which scheduled jobs a purge cannot reach; nothing if there are none. Call it before the purge.
+
+    They wait in RabbitMQ's delay levels, which all queues share: see `src/transports/rabbitmq/operations/topology.hpp`.
+    """
+    if client.abilities().lists_queues:
+        return ""
+    levels: list[int] = []
+    with suppress(NotFound):
+        while True:
+            levels.append(client.stats(f"{_DELAY_LEVEL}{len(levels)}")[0]["ready"])
+    # Messages move down, so one may have passed the first count.
+    waiting = sum(levels) or sum(client.stats(f"{_DELAY_LEVEL}{at}")[0]["ready"] for at in reversed(range(len(levels))))
+    if not waiting:
+        return ""
+    return (
+        f"scheduled jobs and retries stay, and will run: RabbitMQ's delay queues have {counted(waiting, 'message')}, "
+        "and cannot tell for which queues; cancel those jobs by their ids, or pause the queue and purge it again when "
+        "they are due"
+    )
 
 
 def purge_dead(client: Client, name: str, action: LongAction) -> Purged:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
@@ -107,8 +108,10 @@ class Control(Refusing):
 
     def purge(self, connection: object = None) -> int:  # noqa: ARG002 - the app has one connection
         """Delete the jobs that wait in `task_queues`, or else in the default queue. Return how many."""
-        count: int = self.app.broker.purge(purged_queues(self.app.conf))
-        return count
+        count, stays = self.app.broker.purge(purged_queues(self.app.conf))
+        if stays:
+            warnings.warn(stays, RuntimeWarning, stacklevel=2)
+        return int(count)
 
     discard_all = purge
 

@@ -1,5 +1,6 @@
 #include "transports/rabbitmq/operations/operations.hpp"
 
+#include "base/text.hpp"
 #include "message/queue_names.hpp"
 
 namespace leveret::core::rabbitmq {
@@ -399,7 +400,7 @@ void count_queue(operations& ops, const std::string& queue, std::function<void(q
             same.finish();
             (*answer)(*stats, {});
           };
-          if (is_dead_queue(queue)) return done(op);
+          if (is_dead_queue(queue) || begins_with(queue, kDelayPrefix)) return done(op);
           count_dead(op, dead_queue(queue), stats, done);
         });
       },

@@ -24,7 +24,7 @@ bool has_dead_queue(std::string_view queue) {
          !begins_with(queue, kRunningPrefix);
 }
 
-std::string delay_name(std::uint32_t level) { return "leveret.delay.32ms.v2." + std::to_string(level); }
+std::string delay_name(std::uint32_t level) { return kDelayPrefix + std::to_string(level); }
 
 bool takes_delays(std::string_view queue) {
   return queue.size() <= kMaxQueueName && queue.find_first_of("*#") == std::string_view::npos;

@@ -29,6 +29,7 @@ inline constexpr std::int64_t kDelayUnit = 32;  ///< milliseconds
 inline constexpr std::int64_t kDeliveryLimit = 1000;
 /// A listing gets and returns messages, and each time counts as a delivery.
 inline constexpr std::int64_t kDeadDeliveryLimit = 1'000'000;
+inline constexpr const char* kDelayPrefix = "leveret.delay.32ms.v2.";
 inline constexpr const char* kDelayOut = "leveret.delay.32ms.v2.out";
 inline constexpr const char* kLost = "leveret.lost";  ///< a queue, and the exchange in front of it
 /// The longest name of a queue: together with the bits of a delay, it must fit into a routing key.
