@@ -14,10 +14,10 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlsplit
 
-from leveret._base.queue_names import ENDING, example_parts
+from leveret._base.queue_names import ENDING, dead_queue, example_parts
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from leveret._structs import Server
 
@@ -28,8 +28,10 @@ WITH_TIMEOUTS_IN_QUEUES = (4, 3)
 """The first version that fixes a consumer's timeout when it subscribes, and waits for consumers on a lost server."""
 _DISCONNECTED_TIMEOUT = 5000
 """Milliseconds, instead of 60 s. Leveret's workers leave a lost server, so their old consumers never come back."""
-_PRIORITY = 10
-"""Of Leveret's policies, unless others need a higher one. Policies for all queues mostly have 0 or 1."""
+_PRIORITY = -1
+"""Of Leveret's policies. It is below RabbitMQ's default, so that they displace none of the site's."""
+LONGEST_JOB = 30 * 86_400
+"""Seconds: `kLongestJob` in `src/transports/rabbitmq/operations/topology.hpp`. A policy can only lower it."""
 _LEAST_DELIVERIES = 1000
 """Leveret's own delivery limit. With a smaller one, inspecting jobs makes them dead and deletes dead ones."""
 _LEAST_TIMEOUT = 1_800_000
@@ -38,6 +40,8 @@ _HARM_TO_JOBS = {
     "message-ttl": "makes jobs dead that wait longer",
     "expires": "deletes the queue with its jobs if no worker uses it for that time",
     "delivery-limit": "makes jobs dead that return to the queue that often",
+    "acquired-limit": "makes jobs dead that return to the queue that often",
+    "delayed-retry-type": "holds returned jobs back, so that ordered jobs run out of order",
     "consumer-timeout": "runs jobs again that take longer, while they still run",
     "overflow": "deletes the oldest jobs of a full queue",
 }
@@ -45,6 +49,8 @@ _HARM_TO_DEAD_JOBS = {
     "message-ttl": "deletes dead jobs after that time",
     "expires": "deletes the queue with its dead jobs if no program uses it for that time",
     "delivery-limit": "deletes dead jobs that were listed that often",
+    "acquired-limit": "deletes dead jobs that were listed that often",
+    "delayed-retry-type": "hides dead jobs for a while after each listing",
     "max-length": "deletes the oldest dead jobs if there are more",
     "max-length-bytes": "deletes the oldest dead jobs if they take more",
 }
@@ -105,20 +111,63 @@ def policies(queues: Sequence[str], version: tuple[int, int], longest_job: float
     return wanted
 
 
-def rivals(policy: Policy, found: Iterable[Policy]) -> list[Policy]:
-    """Return the other policies for a policy's queues, the one with the highest priority first.
+def _of_site(found: Iterable[Policy]) -> list[Policy]:
+    return [one for one in found if one.name.partition(".")[0] != "leveret"]
 
-    RabbitMQ applies one policy to a queue: the one with the highest priority.
+
+def fitted(wanted: Sequence[Policy], found: Sequence[Policy]) -> list[Policy]:
+    """Return Leveret's policies for a site that has policies of its own.
+
+    RabbitMQ applies one policy to a queue: the one with the highest priority. That stays the site's, unless it loses or
+    repeats jobs there. Then Leveret's goes first, and takes over its other keys.
     """
-    others = [one for one in found if one.name != policy.name and any(map(one.matches, policy.queues))]
-    return sorted(others, key=lambda one: -one.priority)
+    site = _of_site(found)
+    result: list[Policy] = []
+    for policy in wanted:
+        dead = dead_queue(policy.queues[0])
+        if dead not in policy.queues or policy.name == "leveret":
+            result.append(_fit(policy, policy.queues, site))
+            continue
+        # A limit of its length is harmless for a queue of jobs, but not for its dead jobs.
+        for_jobs = _fit(policy, [queue for queue in policy.queues if queue != dead], site)
+        pattern = policy.pattern.removesuffix("$") + r"(?<=\.dead)$"
+        for_dead = replace(policy, name=f"{policy.name}.dead", pattern=pattern, queues=(dead,))
+        for_dead = _fit(for_dead, [dead], [*site, for_jobs])
+        result += [for_jobs, for_dead] if for_dead.priority > for_jobs.priority else [for_jobs]
+    return result
 
 
-def winning(policy: Policy, found: Sequence[Policy]) -> Policy:
-    """Return the policy with a priority high enough to override the other policies."""
-    least = max([_PRIORITY, *(one.priority + 1 for one in rivals(policy, found))])
-    there = [one.priority for one in found if one.name == policy.name]
-    return replace(policy, priority=max([least, *there]))
+def _fit(policy: Policy, queues: Sequence[str], others: Sequence[Policy]) -> Policy:
+    rivals = [(rival, queue) for queue in queues if (rival := applied(queue, others))]
+    if not any(harm(rival, queue) for rival, queue in rivals):
+        below = (one.priority - 1 for one in others if any(map(one.matches, policy.queues)))
+        return replace(policy, priority=min([_PRIORITY, *below]))
+    kept = {
+        key: value
+        for rival, _ in sorted(rivals, key=lambda each: each[0].priority)
+        for key, value in rival.definition.items()
+        if not key.startswith("delayed-retry-")
+        and not any(harm(replace(rival, definition={key: value}), queue) for queue in queues)
+    }
+    above = max(rival.priority for rival, _ in rivals) + 1
+    return replace(policy, definition=policy.definition | kept, priority=above)
+
+
+def advice(wanted: Sequence[Policy], found: Sequence[Policy]) -> list[str]:
+    """Say where a site's policy and one of Leveret's meet, once `wanted` is in force."""
+    site = _of_site(found)
+    told: dict[str, None] = {}
+    for policy in wanted:
+        for queue in policy.queues:
+            if (rival := applied(queue, site)) is None:
+                continue
+            lacking = {key: value for key, value in policy.definition.items() if key not in rival.definition}
+            if rival.priority < policy.priority:
+                clauses = (f"{policy.name} goes before {rival.name}, whose {text}" for text in harm(rival, queue))
+                told.update(dict.fromkeys(clauses))
+            elif lacking and applied(queue, [*site, *wanted]) is rival:
+                told[f"{rival.name} applies instead of {policy.name}: add {json.dumps(lacking)} to it"] = None
+    return list(told)
 
 
 def harm(policy: Policy, queue: str) -> list[str]:
@@ -140,7 +189,9 @@ def harm(policy: Policy, queue: str) -> list[str]:
 
 
 def _is_harmless(key: str, value: Any) -> bool:
-    if key == "delivery-limit":
+    if key == "delayed-retry-type":
+        return bool(value == "disabled")
+    if key in {"delivery-limit", "acquired-limit"}:
         return bool(value < 0 or value >= _LEAST_DELIVERIES)
     if key == "consumer-timeout":
         return bool(value >= _LEAST_TIMEOUT)
@@ -161,7 +212,9 @@ def harms(wanted: Sequence[Policy], found: Sequence[Policy]) -> list[str]:
     return list(told)
 
 
-def longest_job(wanted: Sequence[Policy], found: Sequence[Policy], version: tuple[int, int]) -> str:
+def longest_job(
+    queues: Sequence[str], found: Sequence[Policy], version: tuple[int, int], arguments: Callable[[str], dict[str, Any]]
+) -> str:
     """Return how long jobs may take before their message is taken back and runs again."""
     if version < _WITH_CONSUMER_TIMEOUT:
         return (
@@ -169,9 +222,10 @@ def longest_job(wanted: Sequence[Policy], found: Sequence[Policy], version: tupl
             "rabbitmqctl eval 'application:get_env(rabbit, consumer_timeout).'"
         )
     told: list[str] = []
-    for queue in (policy.queues[0] for policy in wanted[1:]):
+    for queue in queues:
         policy = applied(queue, found)
-        timeout = policy.definition.get("consumer-timeout") if policy else None
+        timeouts = arguments(queue).get("x-consumer-timeout"), policy and policy.definition.get("consumer-timeout")
+        timeout = min(filter(None, timeouts), default=None)
         held = f"{timeout / 60_000:,.0f} minutes" if timeout else "consumer_timeout in rabbitmq.conf, 30 by default"
         told.append(f"jobs of {queue} run again after {held}")
     return ", ".join(told) + " (leveret setup --longest-job SECONDS)"
@@ -191,7 +245,7 @@ def vhost_of(url: str) -> str:
 
 def set_command(policy: Policy, vhost: str) -> str:
     """Return the command that makes a policy, for a shell on one of the broker's machines."""
-    words = ["rabbitmqctl", "set_policy", "-p", vhost, "--priority", str(policy.priority), "--apply-to", "queues"]
+    words = ["rabbitmqctl", "set_policy", "-p", vhost, f"--priority={policy.priority}", "--apply-to", "queues"]
     words += [policy.name, policy.pattern]
     return shlex.join([*words, json.dumps(policy.definition)])
 
@@ -294,6 +348,11 @@ class Management:
         answer: dict[str, list[str]] | None = self._ask_unless(f"queues/{self._vhost}/{stream}", HTTPStatus.NOT_FOUND)
         return answer.get("members", []) if answer else []
 
+    def arguments(self, queue: str) -> dict[str, Any]:
+        """Return a queue's arguments. For a missing one, return the timeout with which Leveret will create it."""
+        answer = self._ask_unless(f"queues/{self._vhost}/{quote(queue, safe='')}", HTTPStatus.NOT_FOUND)
+        return dict(answer["arguments"]) if answer else {"x-consumer-timeout": LONGEST_JOB * 1000}
+
     def _ask_unless(self, path: str, status: HTTPStatus) -> Any:
         """Return the answer, or None if it has this status."""
         try:
@@ -316,23 +375,14 @@ class Management:
             raise OSError(f"cannot create the policy {policy.name} at {self.address}: {error.code} {why}") from None
 
 
-def _stands_for(other: Policy, policy: Policy) -> bool:
-    """Tell whether a user's own policy does what one of Leveret's would."""
-    return (
-        all(other.matches(queue) for queue in policy.queues if queue not in _HARM_TO_STREAMS)
-        and policy.definition.items() <= other.definition.items()
-        and not any(harm(other, queue) for queue in policy.queues if other.matches(queue))
-    )
-
-
 def compare(policy: Policy, found: Sequence[Policy]) -> str:
-    """Return "missing", "as it should be", or how it differs from the one of its name."""
+    """Return "missing", "as it should be", or how a `fitted` policy differs from the one of its name."""
     same = next((one for one in found if one.name == policy.name), None)
-    above = [one for one in rivals(policy, found) if same is None or one.priority >= same.priority]
-    if above and _stands_for(above[0], policy):
-        return "as it should be"
+    site = _of_site(found)
+    rivals = [applied(queue, site) for queue in policy.queues if queue not in _HARM_TO_STREAMS]
     if same is None:
-        return "missing"
+        is_needless = all(rival and rival.priority > policy.priority for rival in rivals)
+        return "as it should be" if is_needless else "missing"
     differences = [
         f"{name} is {same.definition.get(name)}, not {value}"
         for name, value in policy.definition.items()
@@ -340,9 +390,10 @@ def compare(policy: Policy, found: Sequence[Policy]) -> str:
     ]
     if same.pattern != policy.pattern:
         differences.append(f"its pattern is {same.pattern}, not {policy.pattern}")
-    if above:
-        differences.append(
-            f"it does not apply, because the policy {above[0].name} has the priority {above[0].priority}, and this one "
-            f"{same.priority}"
-        )
-    return "; ".join(differences) or "as it should be"
+    for rival in filter(None, rivals):
+        priorities = f"the policy {rival.name} has the priority {rival.priority}, and this one {same.priority}"
+        if policy.priority < rival.priority <= same.priority:
+            differences.append(f"it displaces the site's own: {priorities}")
+        elif same.priority <= rival.priority < policy.priority:
+            differences.append(f"it does not apply, because {priorities}")
+    return "; ".join(dict.fromkeys(differences)) or "as it should be"

@@ -387,7 +387,7 @@ def policy_status(url: str, queues: Sequence[str], plugin: _policies.Management)
     found = plugin.found()
     version = _policies.version_of(rabbitmq_version(url))
     # How long a job may run is the operator's choice.
-    wanted = _policies.policies(queues, version, None)
+    wanted = _policies.fitted(_policies.policies(queues, version, None), found)
     states = {policy.name: _policies.compare(policy, found) for policy in wanted}
     wrong = [f"{name}: {state}" for name, state in states.items() if state != "as it should be"]
     wrong += _policies.harms(wanted, found)
@@ -399,8 +399,10 @@ def policy_status(url: str, queues: Sequence[str], plugin: _policies.Management)
         f"operator policy {text}; change it: rabbitmqctl set_operator_policy -p {vhost}"
         for text in _policies.harms(wanted, plugin.found("operator-policies"))
     ]
-    longest = _policies.longest_job(wanted, found, version)
-    return (WARNING, "; ".join([*wrong, longest])) if wrong else (OK, f"{', '.join(states)}: they apply; {longest}")
+    longest = _policies.longest_job(queues, found, version, plugin.arguments)
+    if wrong:
+        return WARNING, "; ".join([*wrong, longest])
+    return OK, "; ".join([*(_policies.advice(wanted, found) or [f"{', '.join(states)}: they apply"]), longest])
 
 
 def limit_status(url: str, plugin: _policies.Management) -> tuple[str, str]:

@@ -30,9 +30,9 @@ _OF_OTHERS = (
 )
 @click.option(
     "--longest-job",
-    type=_common.Seconds(60, 2_000_000),
-    default=86_400.0,
-    show_default=True,
+    type=_common.Seconds(60, _policies.LONGEST_JOB),
+    default=float(_policies.LONGEST_JOB),
+    show_default="30 days",
     metavar="DURATION",
     help="How long a job may take before RabbitMQ lets it run again. Needs RabbitMQ 3.12 or newer.",
 )
@@ -134,12 +134,12 @@ def _set_up_rabbitmq(
 ) -> dict[str, Any]:
     server = rabbitmq_version(chosen)
     version = _policies.version_of(server)
-    wanted = _policies.policies(names, version, longest_job)
     plugin = _policies.Management(chosen, management)
     absent = plugin.here()
     found = [] if absent else plugin.found()
+    wanted = _policies.fitted(_policies.policies(names, version, longest_job), found)
     states = {policy.name: "unknown" if absent else _policies.compare(policy, found) for policy in wanted}
-    wanted = [_policies.winning(policy, found) for policy in wanted]
+    advice = _policies.advice(wanted, found)
     if not as_json:
         print(f"{server}, {_common.shown_url(chosen)}")
         print(f"queues: {', '.join(names)}, each with .dead and .suspects")
@@ -152,6 +152,8 @@ def _set_up_rabbitmq(
             for policy in wanted
         ]
         _common.print_table(["policy", "pattern", "definition", "priority", "found"], rows)
+        for line in advice:
+            print(_common.plain(f"The policy {line}."))
     if not yes:
         _common.confirm("create these", "Create them?")
     _declare(chosen, names, external)
@@ -161,7 +163,7 @@ def _set_up_rabbitmq(
             plugin.make(policy)
     if not as_json:
         _report(commands, absent, version)
-    return {"server": server, "queues": names, "policies": states, "commands": commands}
+    return {"server": server, "queues": names, "policies": states, "advice": advice, "commands": commands}
 
 
 def _declare(url: str, names: list[str], external: tuple[str, ...]) -> None:
@@ -181,7 +183,7 @@ def _report(commands: list[str], absent: str, version: tuple[int, int]) -> None:
         print(f"The queues are made. {absent[:1].upper()}{absent[1:]}. Create the policies on one of its machines by:")
         for line in commands:
             print(f"  {line}")
-        print("If rabbitmqctl list_policies shows another policy for these queues, give these a higher priority.")
+        print("If rabbitmqctl list_policies shows another policy for these queues, that one applies: add the keys to it.")
     else:
         print("The queues and policies are made.")
     if version >= _policies.WITH_TIMEOUTS_IN_QUEUES:

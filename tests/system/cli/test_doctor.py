@@ -63,10 +63,10 @@ def test_setup_makes_policies_that_apply_where_the_server_has_one_for_all_queues
     leveret("setup", url, "--queue", "mail", "--yes", *words)
     lines = node.ctl("list_queues", "-s", "-p", "hosted", "name", "policy").splitlines()
     queues = {name: policy for name, _, policy in (line.partition("\t") for line in lines)}
-    assert queues.pop("leveret.creating", "") in {"leveret", ""}  # it may expire before or during the listing
-    assert queues == dict.fromkeys(("mail", "mail.dead", "mail.suspects"), "leveret.mail") | {
-        "leveret.facts": "leveret"
-    }
+    for brief in ("leveret.creating", "leveret.unsaved"):
+        assert queues.pop(brief, "") in {"leveret", ""}  # it may expire before or during the listing
+    expected = dict.fromkeys(("mail", "mail.suspects"), "leveret.mail")
+    assert queues == expected | {"mail.dead": "leveret.mail.dead", "leveret.facts": "leveret"}
     assert checked(url, "--queue", "mail", *words)["policies"][0] == "ok"
     node.ctl(
         "set_policy", "-p", "hosted", "--priority", "100", "--apply-to", "queues", "later", ".*", '{"expires": 3600000}'
@@ -74,6 +74,17 @@ def test_setup_makes_policies_that_apply_where_the_server_has_one_for_all_queues
     status, text = checked(url, "--queue", "mail", *words)["policies"]
     assert status == "warning"
     assert "it does not apply, because the policy later has the priority 100, and this one 21" in text
+
+
+def test_setup_displaces_no_policy_of_the_site(managed: Managed) -> None:
+    node, words = managed
+    url = node.add_vhost("limited")
+    node.ctl("set_policy", "-p", "limited", "--apply-to", "queues", "short", "^mail$", '{"max-length": 1000}')
+    said = leveret("setup", url, "--queue", "mail", "--yes", *words).stdout
+    assert "The policy short applies instead of leveret.mail: add {" in said
+    lines = node.ctl("list_queues", "-s", "-p", "limited", "name", "policy").splitlines()
+    assert {"mail\tshort", "mail.dead\tleveret.mail"} <= set(lines)
+    assert checked(url, "--queue", "mail", *words)["policies"][0] == "ok"
 
 
 def test_a_policy_of_ones_own_with_the_same_keys_will_do(managed: Managed) -> None:

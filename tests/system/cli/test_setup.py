@@ -26,7 +26,7 @@ def policies_of(node: RabbitNode) -> dict[str, Any]:
 def wanted(node: RabbitNode) -> dict[str, Any]:
     """Return what `leveret setup --queue shop.mail` should make there."""
     version = tuple(map(int, node.ctl("version").split(".")[:2]))
-    held = {"consumer-timeout": 86_400_000} if version >= (3, 12) else {}
+    held = {"consumer-timeout": 30 * 86_400_000} if version >= (3, 12) else {}
     held |= {"consumer-disconnected-timeout": 5000} if version >= (4, 3) else {}
     return {
         "leveret": (r"^leveret\.", {"queue-leader-locator": "balanced"}),
