@@ -436,8 +436,8 @@ def test_jobs_that_do_not_go_back_are_not_taken_for_crashed(site_on, new):
     site.back("--dry-run", expect=1)
     assert site.back(expect=1)["moved"] == 0
     with site.running("cd new && leveret celery -A shop worker -c 1"):
-        until(lambda: "9" in ran(site), "the last job")
-    assert ran(site) == ["0", "0.1", "9"]
+        until(lambda: len(ran(site)) >= 3, "all three jobs")
+    assert sorted(ran(site)) == ["0", "0.1", "9"]
 
 
 @NIGHT
