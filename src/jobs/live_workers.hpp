@@ -21,9 +21,9 @@ struct live_worker {
   unix_ms reported = 0;
   std::string name;
   std::int64_t pid = 0;
-  std::vector<std::string> queues;  ///< as the broker names them
+  std::vector<std::string> queues;         ///< as the broker names them
   std::vector<std::string> pulled_queues;  ///< the broker does not count it as a consumer of these
-  std::string tasks;                ///< separated by ", "
+  std::string tasks;                       ///< separated by ", "
   std::size_t threads = 0;
   std::int64_t last_cancellation = 0;       ///< see `cancellation_watch::last_applied`
   std::map<std::string, job> running;       ///< by id; a report names only the first 100

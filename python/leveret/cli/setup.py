@@ -183,7 +183,9 @@ def _report(commands: list[str], absent: str, version: tuple[int, int]) -> None:
         print(f"The queues are made. {absent[:1].upper()}{absent[1:]}. Create the policies on one of its machines by:")
         for line in commands:
             print(f"  {line}")
-        print("If rabbitmqctl list_policies shows another policy for these queues, that one applies: add the keys to it.")
+        print(
+            "If rabbitmqctl list_policies shows another policy for these queues, that one applies: add the keys to it."
+        )
     else:
         print("The queues and policies are made.")
     if version >= _policies.WITH_TIMEOUTS_IN_QUEUES:

@@ -361,9 +361,10 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
 
  private:
   [[nodiscard]] consumer_writes writes_of_consumers() {
-    return {[this](const auto& queue, auto count, auto then) { sender_.fill(queue, count, std::move(then)); },
-            [this](const auto& queue, const auto& note, auto then) { note_unbegun(facts_, queue, note, std::move(then)); },
-            [this](const auto& queue, const auto& note, auto then) { is_unbegun(facts_, queue, note, std::move(then)); }};
+    return {
+        [this](const auto& queue, auto count, auto then) { sender_.fill(queue, count, std::move(then)); },
+        [this](const auto& queue, const auto& note, auto then) { note_unbegun(facts_, queue, note, std::move(then)); },
+        [this](const auto& queue, const auto& note, auto then) { is_unbegun(facts_, queue, note, std::move(then)); }};
   }
 
   [[nodiscard]] replace_dead replacing_dead() {

@@ -42,8 +42,10 @@ void warn_of_long_tasks(const tracker_context& c, const consumed_queue& queue, c
     const std::string_view its_queue = task->queue.empty() ? kNativeQueue : std::string_view(task->queue);
     if (its_queue != queue.name || task->hard_limit <= transport_limits{}.consumer_timeout) continue;
     c.log.log(LEVERET_WARNING, "job_too_long", {},
-              "a job of task \"" + task->name + "\" may run for over 30 minutes, after which RabbitMQ starts it again "
-                  "by default: " + remedy);
+              "a job of task \"" + task->name +
+                  "\" may run for over 30 minutes, after which RabbitMQ starts it again "
+                  "by default: " +
+                  remedy);
   }
 }
 
@@ -159,37 +161,39 @@ void consumed_queues::subscribe_next(std::size_t index, std::function<void(maybe
     return;
   }
   const std::string name = queues_[index]->name;
-  c_.broker.declare(name, [this, index, ready = std::move(ready)](const transport::declared& is, maybe_failure why) mutable {
-    if (why) {
-      ready(std::move(why));
-      return;
-    }
-    consumed_queue& queue = *queues_[index];
-    if (queue.ordered && !is.ours) {
-      ready(failure{errc::refused, "cannot consume \"" + queue.name +
-                                       "\" in order: there is a queue of that name with other properties than "
-                                       "Leveret declares; delete it, or send to another queue"});
-      return;
-    }
-    warn_of_long_tasks(c_, queue, is.for_long_jobs);
-    const bool for_others = !c_.can.is_database && !c_.settings.settling.default_task.empty();
-    if (for_others && is.ours && queue.may_have_shards()) {
-      c_.log.log(LEVERET_INFO, "queue_of_leveret", {},
-                 "Leveret has created \"" + queue.name +
-                     "\"; other programs must declare it with passive=True, or RabbitMQ refuses them with 406");
-    }
-    const auto begin = [this, index, ready = std::move(ready)]() mutable {
-      // The worker has stopped in the meantime. A new subscription would never end, and would return messages forever.
-      if (c_.stopping) {
-        ready(std::nullopt);
-        return;
-      }
-      subscribe_declared(*queues_[index]);
-      subscribe_next(index + 1, std::move(ready));
-    };
-    const auto go_on = [this, &queue, begin] { look_for_priorities(queue, begin); };
-    queue.may_have_shards() ? find_shards(queue, 1, go_on) : std::function<void()>(go_on)();
-  });
+  c_.broker.declare(
+      name, [this, index, ready = std::move(ready)](const transport::declared& is, maybe_failure why) mutable {
+        if (why) {
+          ready(std::move(why));
+          return;
+        }
+        consumed_queue& queue = *queues_[index];
+        if (queue.ordered && !is.ours) {
+          ready(failure{errc::refused, "cannot consume \"" + queue.name +
+                                           "\" in order: there is a queue of that name with other properties than "
+                                           "Leveret declares; delete it, or send to another queue"});
+          return;
+        }
+        warn_of_long_tasks(c_, queue, is.for_long_jobs);
+        const bool for_others = !c_.can.is_database && !c_.settings.settling.default_task.empty();
+        if (for_others && is.ours && queue.may_have_shards()) {
+          c_.log.log(LEVERET_INFO, "queue_of_leveret", {},
+                     "Leveret has created \"" + queue.name +
+                         "\"; other programs must declare it with passive=True, or RabbitMQ refuses them with 406");
+        }
+        const auto begin = [this, index, ready = std::move(ready)]() mutable {
+          // The worker has stopped in the meantime. A new subscription would never end, and would return messages
+          // forever.
+          if (c_.stopping) {
+            ready(std::nullopt);
+            return;
+          }
+          subscribe_declared(*queues_[index]);
+          subscribe_next(index + 1, std::move(ready));
+        };
+        const auto go_on = [this, &queue, begin] { look_for_priorities(queue, begin); };
+        queue.may_have_shards() ? find_shards(queue, 1, go_on) : std::function<void()>(go_on)();
+      });
 }
 
 void consumed_queues::find_shards(consumed_queue& queue, std::uint32_t shard, std::function<void()> then) {

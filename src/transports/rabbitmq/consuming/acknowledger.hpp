@@ -57,7 +57,7 @@ class acknowledger {
   std::uint64_t written_ = 0;    // no frame up to this one keeps a command open
   std::size_t asking_ = 0;       // open requests, for which closing waits
   bool has_pulled_ = false;
-  bool behind_ = false;          // the last acknowledgements may not have reached the queue: see `caught_up`
+  bool behind_ = false;  // the last acknowledgements may not have reached the queue: see `caught_up`
 };
 
 }  // namespace leveret::core::rabbitmq

@@ -155,7 +155,8 @@ void consumers::drain() {
 
 bool consumers::idle() const noexcept {
   const auto is_idle = [](const channel_ptr& ch) { return ch->idle(); };
-  return noting_ == 0 && !rests_.expects_rest() && std::all_of(subs_.channels().begin(), subs_.channels().end(), is_idle);
+  return noting_ == 0 && !rests_.expects_rest() &&
+         std::all_of(subs_.channels().begin(), subs_.channels().end(), is_idle);
 }
 
 void consumers::close() {

@@ -74,7 +74,7 @@ class consumers {
   ordered_members members_{context_, subs_};
   running_rests rests_{context_, subs_, handed_};
   std::optional<reactor::clock::time_point> lost_at_;  // of the connection, while there is none
-  std::size_t noting_ = 0;  // releases that wait for their notes
+  std::size_t noting_ = 0;                             // releases that wait for their notes
   reactor::timer_id watch_ = 0;
   std::uint64_t watched_ = 0;      // how often its timer has fired
   bool all_had_problems_ = false;  // at the link's last check

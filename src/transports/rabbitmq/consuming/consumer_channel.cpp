@@ -152,10 +152,13 @@ void consumer_channel::await_quiet(stopped then, reactor::clock::time_point unti
   auto look = [this, keep = shared_from_this(), before = is_.arrivals, until, then = std::move(then)] {
     if (is_full() || !wire_->open()) return await_quiet(then, until);
     count([this, keep, before, until, then](const call_result& r, const queue_counts& counts) {
-      if (r.done() && counts.messages == 0 && !is_full() && sub_->takes_fillers()) {
+      // Not while jobs come, if there is time: each would leave a filler in the queue, until a worker drops that.
+      const bool may_fill = is_.arrivals == before || reactor::clock::now() + kQuietAtMost / 2.0 > until;
+      if (r.done() && counts.messages == 0 && may_fill && !is_full() && sub_->takes_fillers()) {
         // The other consumers get their share.
         const std::size_t fillers = (is_.prefetch - acks_.counts().of_consumer()) * counts.consumers;
-        return context_.writes.fill(sub_->state().queue, fillers, [this, keep, until, then] { await_quiet(then, until); });
+        return context_.writes.fill(sub_->state().queue, fillers,
+                                    [this, keep, until, then] { await_quiet(then, until); });
       }
       const bool is_quiet = !r.done() || (counts.messages == 0 && is_.arrivals == before);
       await_quiet(then, is_quiet ? reactor::clock::time_point() : until);

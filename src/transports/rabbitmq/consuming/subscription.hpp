@@ -110,12 +110,12 @@ class subscription : public std::enable_shared_from_this<subscription> {
   channel_ptr current_;
   std::string unbegun_;  // the note for its delivery, if that is an ordered job that starts once and has not begun
   std::vector<std::function<void()>> when_consuming_;
-  bool starting_ = false;      // checking the queue, or waiting to try again
-  bool renewing_ = false;      // the old consumer is being cancelled
-  bool must_renew_ = false;    // the cancel cannot be put off
-  bool put_off_ = false;       // the prefetch is to change, or the queue is paused, but the cancel was not safe
-  bool carries_once_ = false;  // a job that may start only once has come
-  std::size_t checking_ = 0;   // messages that wait for the answer whether they have begun
+  bool starting_ = false;              // checking the queue, or waiting to try again
+  bool renewing_ = false;              // the old consumer is being cancelled
+  bool must_renew_ = false;            // the cancel cannot be put off
+  bool put_off_ = false;               // the prefetch is to change, or the queue is paused, but the cancel was not safe
+  bool carries_once_ = false;          // a job that may start only once has come
+  std::size_t checking_ = 0;           // messages that wait for the answer whether they have begun
   std::function<void()> after_check_;  // the argument of a `stop` that waits for it
   std::uint32_t failures_ = 0;
   reactor::timer_id timer_ = 0;

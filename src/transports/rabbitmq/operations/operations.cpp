@@ -319,7 +319,8 @@ void compare_queue(operation& op, const declaring& s) {
 }  // namespace
 
 std::string remedy_for_long_jobs(const link& to, const std::string& queue, const found_queue& found) {
-  if (!to.has_queue_timeouts()) return "set consumer_timeout = MILLISECONDS in rabbitmq.conf, or upgrade to RabbitMQ 3.12";
+  if (!to.has_queue_timeouts())
+    return "set consumer_timeout = MILLISECONDS in rabbitmq.conf, or upgrade to RabbitMQ 3.12";
   if (found.ours && !found.untimed) return {};
   return std::string("run leveret setup ") + (found.ours ? "--queue " : "--external-queue ") + base_queue(queue);
 }
@@ -473,9 +474,8 @@ void declare_delay(operations& ops, const std::string& queue, std::uint32_t leve
                  if (!r.done()) return op.refuse(error_of(r), r, "declare the queue first");
                  op.finish();
                  if (!is_used) is_new ? unsaved.add_created(top) : unsaved.add_unused(top);
-                 unsaved.when_saved(top, [&unsaved, queue, answer] {
-                   unsaved.when_saved(queue, [answer] { (*answer)({}); });
-                 });
+                 unsaved.when_saved(
+                     top, [&unsaved, queue, answer] { unsaved.when_saved(queue, [answer] { (*answer)({}); }); });
                });
   };
   ops.run(

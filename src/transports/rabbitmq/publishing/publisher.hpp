@@ -80,7 +80,8 @@ class publisher final : public channel_events, public std::enable_shared_from_th
   /// Call this after construction. It needs a shared pointer to this object.
   void start();
 
-  /// Sends messages in the given order, each when the broker has saved its queue. At the group's deadline, those without an outcome get one (see `expire`).
+  /// Sends messages in the given order, each when the broker has saved its queue. At the group's deadline, those
+  /// without an outcome get one (see `expire`).
   void publish(std::vector<outgoing> messages);
   /// Ends all messages of a group that have no outcome, with the reason.
   void expire(const std::shared_ptr<publish_group>& group);

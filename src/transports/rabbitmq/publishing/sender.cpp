@@ -190,7 +190,8 @@ void sender::send_delayed(outgoing item, unix_ms due, const std::string& queue, 
 void sender::when_delays_ready(const std::string& queue, delayed_message message) {
   const std::uint32_t level = message.level;
   if (!takes_delays(queue)) {
-    message.then(failure{errc::unsupported, "on RabbitMQ a queue with '*' or '#' in its name takes no delayed messages"});
+    message.then(
+        failure{errc::unsupported, "on RabbitMQ a queue with '*' or '#' in its name takes no delayed messages"});
     return;
   }
   delays_of_queue& d = delays_[queue];
