@@ -46,6 +46,7 @@ class forwarding_transport : public transport {
     return broker_->subscribe(queue, w, std::move(events));
   }
   void resize(subscription_id id, window w) override { broker_->resize(id, w); }
+  void await_declared(const done& then) override { broker_->await_declared(then); }
   void pull(subscription_id id, const done& then) override { broker_->pull(id, then); }
   void unsubscribe(subscription_id id, done then) override { broker_->unsubscribe(id, std::move(then)); }
   void release(std::vector<delivery_token> tokens, done then) override {

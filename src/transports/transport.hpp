@@ -214,6 +214,8 @@ class transport : public backend {
     std::string for_long_jobs = {};
   };
   virtual void declare(const std::string& queue, reply<declared> then) = 0;
+  /// Calls `then` when the queues that were declared so far can be used. A new one may have to reach the disk first.
+  virtual void await_declared(const done& then) { then({}); }
 
   /// An unknown queue gives errc::not_found. An empty name means all queues, which needs `is_database`.
   virtual void stats(const std::string& queue, reply<std::vector<queue_stats>> then) = 0;

@@ -156,6 +156,11 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
     });
   }
 
+  void await_declared(const done& then) override {
+    ask("wait for new queues", then,
+        [this](const auto& answer) { operations_.unsaved().when_all_saved([answer] { answer({}); }); });
+  }
+
   void stats(const std::string& queue, reply<std::vector<queue_stats>> then) override {
     ask("count queues", std::move(then), [this, queue](const auto& answer) {
       if (queue.empty()) {

@@ -57,8 +57,9 @@ void consumed_queues::start(std::function<void(maybe_failure)> ready) {
   add_priorities();
   subscribe_next(0, [this, ready = std::move(ready)](maybe_failure why) {
     starting_ = false;
-    if (!why) follow_pauses();
-    ready(std::move(why));
+    if (why) return ready(std::move(why));
+    follow_pauses();
+    c_.broker.await_declared(ready);
   });
 }
 

@@ -75,6 +75,16 @@ void unsaved_queues::when_saved(const std::string& queue, std::function<void()> 
   has(queue) ? queues_.at(queue).waiting.push_back(std::move(then)) : then();
 }
 
+void unsaved_queues::when_all_saved(const std::function<void()>& then) {
+  if (queues_.empty()) return then();
+  const auto left = std::make_shared<std::size_t>(queues_.size());
+  for (auto& [name, queue] : queues_) {
+    queue.waiting.emplace_back([left, then] {
+      if (--*left == 0) then();
+    });
+  }
+}
+
 void unsaved_queues::close() {
   while (!queues_.empty()) remove(std::string(queues_.begin()->first));
 }

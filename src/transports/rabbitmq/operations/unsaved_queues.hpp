@@ -33,6 +33,8 @@ class unsaved_queues {
   [[nodiscard]] bool has(const std::string& queue) const { return !queues_.empty() && queues_.count(queue) != 0; }
   /// Calls `then` now, or after at most `new_queue_wait`.
   void when_saved(const std::string& queue, std::function<void()> then);
+  /// The same for all queues that it has now.
+  void when_all_saved(const std::function<void()>& then);
   /// Lets all go on that wait.
   void close();
 
