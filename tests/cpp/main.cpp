@@ -6,6 +6,7 @@
 #include <iostream>
 #include <string>
 
+#include "cpp/support/program.hpp"
 #include "cpp/support/puppet.hpp"
 
 namespace {
@@ -31,6 +32,10 @@ bool keep_only(const std::string& file) {
   return found;
 }
 
+class crash_listener final : public testing::EmptyTestEventListener {
+  void OnTestEnd(const testing::TestInfo&) override { leveret::testing_support::rabbitmq_node::check_shared(); }
+};
+
 }  // namespace
 
 int main(int argc, char** argv) {
@@ -46,5 +51,6 @@ int main(int argc, char** argv) {
     std::cerr << "cannot run the tests of " << file << ".cpp: this program has none of them\n";
     return 2;
   }
+  testing::UnitTest::GetInstance()->listeners().Append(new crash_listener);  // which owns it
   return RUN_ALL_TESTS();
 }

@@ -12,7 +12,11 @@ when its standard input closes (so a test that dies takes its broker along)::
 
 While it runs, the program reads commands from standard input, one a line, and answers each with a line: ``kill`` (like
 a power cut), ``stop`` (orderly), ``start``, ``ctl WORD…`` (rabbitmqctl, e.g. ``ctl set_vm_memory_high_watermark
-0.000001``), ``pause`` and ``resume`` (SIGSTOP and SIGCONT), ``save`` (``save_new_queues``), ``quit``.
+0.000001``), ``pause`` and ``resume`` (SIGSTOP and SIGCONT), ``check``, ``expect PATTERN``,
+``quit``.
+
+No process of the server may crash unnoticed: ``stop`` and ``check`` raise if its log has a crash that no test has asked
+for with ``expect_crash``.
 
 It needs the distribution's package ``rabbitmq-server`` (Debian 12: 3.10, Debian 13: 4.0), and nothing but Python's
 standard library. ``LEVERET_RABBITMQ_SBIN`` names another folder that holds ``rabbitmq-server`` and ``rabbitmqctl``.
@@ -22,6 +26,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import secrets
 import shutil
 import signal
@@ -31,6 +36,8 @@ import subprocess
 import sys
 import tempfile
 import time
+from itertools import groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 from urllib.parse import quote
@@ -51,6 +58,23 @@ EPMD_TIMEOUT = 600.0
 """Seconds."""
 ELECT_LEADERS = "[ra:trigger_election(amqqueue:get_pid(Q)) || Q <- rabbit_amqqueue:list_by_type(quorum)]."
 """The manual's remedy for a quorum queue without a leader."""
+LINE = re.compile(r"(\d\d:\d\d:\S+ \[\w+\] <[\d.]+>) (.*)")
+CRASH = re.compile(r"crasher:|Error in process|reached_max_restart_intensity")
+"""What Erlang logs for a process that has crashed, and for a supervisor that gives up."""
+CUT_OFF = re.compile(r"initial call: rabbit_channel:init/1\n.*\n.*\n *exception exit: noproc\n")
+"""How a channel ends if its client is killed or cut off while the server writes to it. Only that channel ends."""
+GIVEN_UP = re.compile(r"supervisor: \{local,.*reached_max_restart_intensity", re.DOTALL)
+
+
+class ServerCrashError(AssertionError):
+    """A process of RabbitMQ has crashed."""
+
+
+def crashes_in(log: str) -> list[str]:
+    """Returns the reports of crashes in a log. All lines of a report begin with the same time and process."""
+    entries = groupby(LINE.findall(log), key=itemgetter(0))
+    reports = ("\n".join(text for _, text in entry) for _, entry in entries)
+    return [report for report in reports if CRASH.search(report) and not CUT_OFF.search(report)]
 
 
 def _short_string(text: bytes) -> bytes:
@@ -125,6 +149,8 @@ class RabbitNode:
         self._home: Path | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self._epmd_pid: int | None = None
+        self._checked = 0  # bytes of the console's log
+        self._expected: list[str] = []
 
     @property
     def url(self) -> str:
@@ -166,6 +192,12 @@ class RabbitNode:
                 f"cluster_name = {(self._joins or self).name}\n"
                 "vm_memory_high_watermark.absolute = 1500MB\n"
                 "disk_free_limit.absolute = 50MB\n"
+                "channel_max = 256\n"  # as from RabbitMQ 4.4.1 on
+                # The file of the log is written late, so a kill would hide its last crashes.
+                "log.console = true\n"
+                "log.console.level = error\n"
+                "log.console.use_colors = off\n"
+                "log.file.level = info\n"
                 # Several nodes share one small disk in a test run; the default is 512 MiB of log each.
                 "raft.wal_max_size_bytes = 33554432\n" + self._config + "\n"
             )
@@ -270,6 +302,33 @@ class RabbitNode:
         """Returns what the node has written to its log so far."""
         return (Path(str(self._home)) / "log" / f"{self.name}.log").read_text(errors="replace")
 
+    def expect_crash(self, pattern: str) -> None:
+        """Allows crashes whose report matches a regular expression, until the next ``check``."""
+        self._expected.append(pattern)
+
+    def check(self) -> None:
+        """Raises ServerCrashError if a process of the server has crashed since the last call, unless as expected."""
+        if self._home is None:
+            return
+        with (self._home / "console.log").open("rb") as log:
+            log.seek(self._checked)
+            news = log.read()
+        self._checked += len(news)
+        expected, self._expected = self._expected, []
+        reports = crashes_in(news.decode(errors="replace"))
+        if found := [report for report in reports if not any(re.search(each, report, re.DOTALL) for each in expected)]:
+            kinds = {re.sub(r"<[\d.]+>|\d+", "", report)[:200]: report[:2000] for report in found}
+            msg = f"{len(found)} processes of RabbitMQ have crashed, such as:\n" + "\n".join(kinds.values())
+            raise ServerCrashError(msg)
+
+    def is_broken(self) -> bool:
+        """Returns whether one of the server's own supervisors has given up, after which new queues may not start."""
+        return any(GIVEN_UP.search(report) for report in crashes_in(self.errors()))
+
+    def errors(self) -> str:
+        """Returns the errors that the node has logged so far."""
+        return (self._home / "console.log").read_text(errors="replace") if self._home else ""
+
     def add_vhost(self, vhost: str) -> str:
         """Makes a virtual host that guest may use; gives its URL."""
         self.ctl("add_vhost", vhost)
@@ -277,7 +336,7 @@ class RabbitNode:
         return self.vhost_url(vhost)
 
     def stop(self) -> None:
-        """Ends the node and its epmd and removes what it stored. Idempotent."""
+        """Ends the node and its epmd, removes what it stored, and calls ``check``. Idempotent."""
         self._end(signal.SIGKILL)
         if self._epmd_pid is not None:
             with contextlib.suppress(ProcessLookupError):
@@ -285,9 +344,12 @@ class RabbitNode:
             self._epmd_pid = None
             if self._epmd is not None:
                 self._epmd.wait()
-        if self._home is not None:
-            shutil.rmtree(self._home, ignore_errors=True)
-            self._home = None
+        try:
+            self.check()
+        finally:
+            if self._home is not None:
+                shutil.rmtree(self._home, ignore_errors=True)
+            self._home, self._checked = None, 0
 
     def __enter__(self) -> Self:
         self.start()
@@ -431,19 +493,23 @@ def _serve() -> int:
             try:
                 if words[0] == "quit":
                     break
+                if words[0] == "expect":
+                    node.expect_crash(words[1])
+                    print("ok", flush=True)
+                    continue
                 if words[0] == "ctl":
                     print("ok " + node.ctl(*words[1:]).strip().replace("\n", " "), flush=True)
                     continue
                 {
+                    "check": node.check,
                     "kill": node.kill,
-                    "save": node.save_new_queues,
                     "stop": node.stop_node,
                     "start": node.start,
                     "pause": node.pause,
                     "resume": node.resume,
                 }[words[0]]()
                 print("ok", flush=True)
-            except (KeyError, RuntimeError) as problem:
+            except (KeyError, RuntimeError, ServerCrashError) as problem:
                 print("failed " + str(problem).replace("\n", " "), flush=True)
     except (FileNotFoundError, RuntimeError) as problem:
         print(problem, file=sys.stderr)
@@ -451,7 +517,7 @@ def _serve() -> int:
     finally:
         for sign in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             signal.signal(sign, signal.SIG_IGN)
-        node.stop()
+        node.stop()  # after a crash it raises, and the program exits with 1
     return 0
 
 

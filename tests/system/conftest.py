@@ -10,7 +10,7 @@ from leveret import App, _core
 from support.compiled import compiled
 from support.paths import PLUGINS, PROGRAMS
 from support.processes import PATIENCE, Broker, Worker
-from support.rabbitmq_node import RabbitNode
+from support.rabbitmq_node import RabbitNode, ServerCrashError
 from support.service import Service
 
 if TYPE_CHECKING:
@@ -36,6 +36,20 @@ def _empty_a_full_node() -> None:
         if running.count_queues() > 300:
             running.stop()
             running.start()
+
+
+@pytest.fixture(autouse=True)
+def _notice_crashes() -> Iterator[None]:
+    """Fails the test during which a process of the shared node has crashed. No later test waits for a broken node."""
+    yield
+    for running in _shared_nodes:
+        try:
+            running.check()
+        except ServerCrashError:
+            if running.is_broken():
+                running.stop()
+                running.start()
+            raise
 
 
 @pytest.fixture(autouse=True)

@@ -1,11 +1,13 @@
 #include "program.hpp"
 
 #include <fcntl.h>
+#include <gtest/gtest.h>
 #include <spawn.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include <atomic>
 #include <cerrno>
 #include <cstdlib>
 #include <stdexcept>
@@ -45,6 +47,7 @@ program::~program() {
   int status = 0;
   if (pid_ > 0) ::waitpid(pid_, &status, 0);
   ::close(out_);
+  if (WIFEXITED(status) && WEXITSTATUS(status) != 0) ADD_FAILURE() << what_ << " failed; its standard error says why";
 }
 
 std::string program::read_line() {
@@ -84,9 +87,22 @@ int free_port() {
   return std::stoi(claims.back()->read_line());
 }
 
+namespace {
+
+std::atomic<bool> has_shared_node{false};
+
+}  // namespace
+
 rabbitmq_node& rabbitmq_node::shared() {
   static rabbitmq_node node;
+  has_shared_node = true;
   return node;
+}
+
+void rabbitmq_node::check_shared() {
+  if (has_shared_node && shared().process_) {
+    EXPECT_NO_THROW(shared().command("check"));
+  }
 }
 
 rabbitmq_node::rabbitmq_node() {

@@ -14,7 +14,7 @@ class program {
  public:
   /// Starts it. Throws std::runtime_error when that fails.
   explicit program(const std::vector<std::string>& arguments);
-  /// Closes its standard input and waits for its end.
+  /// Closes its standard input and waits for its end. The current test fails if it exits with an error.
   ~program();
   program(const program&) = delete;
   program& operator=(const program&) = delete;
@@ -46,6 +46,8 @@ class rabbitmq_node {
   /// The url of the same broker by another port (a proxy's).
   [[nodiscard]] std::string url_at(int port) const;
   void command(const std::string& line);
+  /// Fails the current test if a process of the shared node has crashed, unless the command `expect` has allowed it.
+  static void check_shared();
 
   rabbitmq_node();
 
