@@ -101,7 +101,7 @@ fuzz: ## feed random bytes to the parsers: the codec, AMQP properties, SQLite fi
 
 ##@ Test other versions and systems
 
-test-brokers: ## run the broker and cluster tests against the other Debian release's RabbitMQ (needs root)
+test-brokers: ## run the broker and cluster tests against the RabbitMQ of the other Debian release and of conda-forge (needs root and micromamba)
 	@$(PYTHON) scripts/test_brokers $(STAGES)
 
 test-postgresql: ## run the tests of PostgreSQL with version 14 and the newest (needs micromamba or conda)

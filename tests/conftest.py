@@ -41,6 +41,17 @@ def brokers_of(item: pytest.Item) -> set[str]:
     return {value for value in values if isinstance(value, str)}
 
 
+def uses_rabbitmq(item: pytest.Item) -> bool:
+    """Tell whether a test may use RabbitMQ: by its broker if it has one, and otherwise by its fixtures and its file."""
+    brokers = {name for name in brokers_of(item) if re.search("rabbit|amqp|redis|sqlite|postgres|memory", name)}
+    if brokers:
+        return any(re.search("rabbit|amqp|redis", name) for name in brokers)
+    return (
+        "node" in getattr(item, "fixturenames", ())
+        or re.search(r"Rabbit(Node|Cluster)\(", item.path.read_text()) is not None
+    )
+
+
 @pytest.hookimpl(tryfirst=True)  # before `-m` chooses tests
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Leave cases of a long system test to the night: PostgreSQL's, and SQLite's if CI runs one on RabbitMQ."""
@@ -61,6 +72,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:  # last, so that the rule above still sees all cases
         if is_listed(item.nodeid):
             item.add_marker(pytest.mark.nightly("see tests/nightly.toml"))
+    if os.environ.get("LEVERET_ONLY_RABBITMQ"):  # for scripts/test_brokers
+        items[:] = filter(uses_rabbitmq, items)
 
 
 @pytest.fixture(scope="session")

@@ -29,7 +29,7 @@ jobs:
     timeout-minutes: 350
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make
-      - if: matrix.target == 'test-postgresql' || matrix.target == 'test-hosts'
+      - if: matrix.target == 'test-postgresql' || matrix.target == 'test-hosts' || matrix.target == 'test-brokers'
         run: echo CONDA_EXE=/usr/share/miniconda/bin/conda >>"$GITHUB_ENV"
       - if: matrix.target == 'test-arm64'
         run: |
