@@ -168,7 +168,7 @@ FEATURES = {
         "send_many celery chain django idempotency_key",
     ),
     "id": Feature(
-        0.3, lambda chance, name: {"id": f"{chance.choice(ID_STARTS)}-{name}"}, excludes="send_many celery chain django"
+        0.3, lambda chance, name: {"id": f"{chance.choice(ID_STARTS)}-{name}"}, "store", "send_many celery chain django"
     ),
     "replace": Feature(  # an earlier send with the key must not run
         0.4,

@@ -98,7 +98,7 @@ def _lost_store(life: Life) -> bool:
 def _lacks_begins(story: Story, breach: Breach) -> bool:
     """Redis knows which payments have begun, except those that were sent before its last start."""
     has_restarted = any(fault.name == "store: server killed" and fault.since < breach.time for fault in story.faults)
-    return breach.kind in {"unbegun", "crossed a pause"} and has_restarted
+    return breach.kind in {"unbegun", "taken early"} and has_restarted
 
 
 def _lacks_store(story: Story, breach: Breach) -> bool:
@@ -106,10 +106,12 @@ def _lacks_store(story: Story, breach: Breach) -> bool:
         return False
     if "store" in story.day.has:
         return _lacks_begins(story, breach)
+    if breach.kind == "taken early":
+        return False
     if not breach.job:
         return breach.kind == "dead twice" and not story.is_calm(breach.time)
     life = story.lives[breach.job]
-    if breach.kind == "crossed a pause" or (breach.rule == 5 and life.times_of("replay", "mark done", "drop", "erase")):
+    if breach.rule == 5 and life.times_of("replay", "mark done", "drop", "erase"):
         return True
     return breach.rule in {2, 3, 4, 5} and any(_may_have_returned(life, fault, breach) for fault in story.faults)
 
@@ -266,13 +268,6 @@ def _crashed(life: Life) -> float | None:
     return next((time for time, state, _ in life.ends if state == "dead"), None)
 
 
-def _met_a_pause(life: Life, death: float) -> bool:
-    """Tell whether a payment or its retry was sent while workers cancelled their consumers, so that it was returned."""
-    sent = max((run.left for run in life.runs if run.began < death), default=life.accepted)  # a replay runs later
-    pauses = (each.time for each in life.story.actions if each.action == "pause")
-    return life.starts_once and any(abs(sent - time) < LAST_SECOND for time in pauses)
-
-
 def check_reasons(life: Life) -> Iterator[Breach]:
     """Check that the ledger has a reason for each end."""
     story = life.story
@@ -284,8 +279,7 @@ def check_reasons(life: Life) -> Iterator[Breach]:
         return
     faults = [fault for fault in story.faults if fault.since < time and fault.time + CUT_OFF > life.planned.time]
     if not faults:
-        kind = "crossed a pause" * _met_a_pause(life, time)
-        yield Breach(1, life.name, "it is dead, and had retries left", kind, time)
+        yield Breach(1, life.name, "it is dead, and had retries left", time=time)
     elif life.starts_once:
         for run in life.runs:
             if run.how == "returned" and run.left < time and not any(_is_near(story, run, each) for each in faults):
@@ -315,9 +309,13 @@ def check_unbegun(story: Story) -> Iterator[Breach]:
         and not story.is_calm(_crashed(life) or -math.inf)
         and not any(_is_near(story, run, fault) for run in life.runs[-1:] for fault in story.faults)
     ]
-    if len(dead) > story.day.threads * len(story.faults):
-        text = f"it is one of {len(dead)} jobs that are dead and had not begun, with {story.day.threads} threads"
-        yield Breach(4, dead[-1].name, text, "unbegun")
+    # Without a store, a worker still gets ordered jobs in advance, and the first that only their senders have marked.
+    foreseen = [life for life in dead if {*life.planned.features} & {"payment", "order"} == {"payment"}]
+    for lives, kind in (foreseen, "taken early"), (dead, "unbegun"):
+        if len(lives) > story.day.threads * len(story.faults):
+            text = f"it is one of {len(lives)} jobs that are dead and had not begun, with {story.day.threads} threads"
+            yield Breach(4, lives[-1].name, text, kind)
+            return
 
 
 def check_quarantine(story: Story) -> Iterator[Breach]:

@@ -429,13 +429,9 @@ def test_a_job_that_is_cancelled_in_a_run_may_be_counted_for_a_while() -> None:
     assert rules_of(cancelled(Book().send().run("waits").later())) == {6}
 
 
-def test_a_pause_excuses_only_a_payment_of_that_moment_without_a_store() -> None:
-    assert excuses_of(Book("rabbitmq").send("payment").do("pause").saw("dead")).startswith("RabbitMQ without")
-    assert rules_of(Book("rabbitmq").send("payment").later().do("pause").saw("dead")) == {1}
-    replayed = Book("rabbitmq").send("payment").do("pause").saw("dead").later().do("replay").run()
-    assert excuses_of(replayed).startswith("RabbitMQ without")
-    for setup in ("rabbitmq+store", "rabbitmq+redis"):
-        assert rules_of(Book(setup).send("payment").do("pause").saw("dead")) == {1}
+@pytest.mark.parametrize("setup", ["rabbitmq", "rabbitmq+store", "rabbitmq+redis"])
+def test_a_pause_excuses_no_dead_payment(setup: str) -> None:
+    assert rules_of(Book(setup).send("payment").do("pause").saw("dead")) == {1}
 
 
 def test_redis_excuses_dead_payments_that_had_not_begun_only_after_its_restart() -> None:
@@ -449,6 +445,10 @@ def test_redis_excuses_dead_payments_that_had_not_begun_only_after_its_restart()
     assert rules_of(retried("rabbitmq+store")) == rules_of(retried("rabbitmq+redis")) == {3}
     assert rules_of(Book("rabbitmq+redis").send("payment").run().later().fault().saw("dead")) == {4}
     assert rules_of(Book("rabbitmq+redis").send().fault().ask("replayed")) == {5}
+
+
+def test_without_a_store_a_kill_makes_no_more_unbegun_payments_dead_than_there_are_threads() -> None:
+    assert rules_of(Book("rabbitmq").dead_unbegun(2)) == {4}
 
 
 def test_without_a_store_a_fault_excuses_only_jobs_that_were_sent_before_it() -> None:
