@@ -31,6 +31,7 @@ class direct_harness : public harness {
     core::transport_limits lim;
     lim.reconnect_max = std::chrono::milliseconds(500);
     lim.connect_timeout = kPatience;
+    lim.new_queue_wait = {};  // no test of this suite kills the server
     return lim;
   }
 

@@ -47,6 +47,8 @@ class AmqpProxy:
         """How many frames the clients and the broker have sent."""
         self.loses_acks_of: str | None = None
         """A queue. The next acknowledgement for it is lost with its connection."""
+        self.renames: tuple[bytes, bytes] | None = None
+        """Two names of the same length: what clients write, and what the broker reads instead."""
         self.url = f"amqp://guest:guest@127.0.0.1:{self._server.getsockname()[1]}/"
 
     def __enter__(self) -> Self:
@@ -63,6 +65,11 @@ class AmqpProxy:
     def cut(self) -> None:
         """End all open connections."""
         for each in list(self._sockets):
+            _end(each)
+
+    def cut_last(self) -> None:
+        """End the newest connection."""
+        for each in self._sockets[-2:]:
             _end(each)
 
     def held(self, queue: str) -> int:
@@ -94,7 +101,7 @@ class AmqpProxy:
                         break
                     for tag in range(1 if multiple else last, last + 1):
                         self._held.pop((client, frame.channel, tag), None)
-                broker.sendall(bytes(frame))
+                broker.sendall(bytes(frame).replace(*self.renames) if self.renames else bytes(frame))
         _end(broker)
 
     def _down(self, client: socket.socket, broker: socket.socket) -> None:
@@ -111,6 +118,8 @@ class AmqpProxy:
                 if frame.method == DELIVER:
                     (tag,) = struct.unpack_from(">Q", frame.payload, 5 + frame.payload[4])
                     self._held[client, frame.channel, tag] = frame.payload
+                if self.renames:
+                    frame = frame._replace(payload=frame.payload.replace(*reversed(self.renames)))
                 self._on_frame(frame, send)
         _end(client)
 

@@ -64,6 +64,7 @@ inline transport_limits quick() {
   lim.reconnect_max = 300ms;
   lim.heartbeat = 30s;
   lim.connect_timeout = 60s;
+  lim.new_queue_wait = {};  // only a test that kills the server needs it
   return lim;
 }
 

@@ -832,11 +832,29 @@ TEST(rabbitmq_faults, a_message_without_its_confirm_is_unknown) {
   way.command("pass");
 }
 
+TEST(rabbitmq_faults, a_consumer_warns_before_the_broker_takes_a_long_job_back) {
+  const std::string queue = unique("long");
+  stranger().declare_classic(queue);  // its timeout is the server's, on each version
+  std::promise<std::string> warned;
+  transport_limits lim = quick();
+  lim.heartbeat = 4s;
+  lim.consumer_timeout = 3s;
+  lim.warn = [&warned](const char* event, const std::string& text) {
+    if (std::string_view(event) == "job_too_long") warned.set_value(text);
+  };
+  peer p(rabbitmq_node::shared().url(), lim);
+  p.must_publish(many(queue, 1));
+  consumer c(p, queue);
+  const std::string text = wait(warned.get_future(), "the warning");
+  EXPECT_NE(text.find("has run for 2 s; by default RabbitMQ starts it again after 3 s"), std::string::npos) << text;
+}
+
 TEST(rabbitmq_faults, a_broker_killed_amid_work_keeps_what_it_accepted) {
-  peer p;
+  transport_limits lim = quick();
+  lim.new_queue_wait = transport_limits{}.new_queue_wait;
+  peer p(rabbitmq_node::shared().url(), lim);
   const std::string queue = unique("killed");
   p.declare(queue);
-  rabbitmq_node::shared().command("save");  // a kill may empty a queue that is less than a second old
   const std::vector<message> before = many(queue, 3'000, 200);
   p.must_publish(before);
   consumer c(p, queue, {8, 32u << 20}, true);

@@ -6,7 +6,18 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from leveret.cli._policies import Policy, advice, applied, compare, fitted, harm, harms, longest_job, policies, set_command
+from leveret.cli._policies import (
+    Policy,
+    advice,
+    applied,
+    compare,
+    fitted,
+    harm,
+    harms,
+    longest_job,
+    policies,
+    set_command,
+)
 
 VERSION = (4, 2)
 

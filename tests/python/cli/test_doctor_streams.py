@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from leveret.cli._policies import Policy, harms, policies, winning
+from leveret.cli._policies import Policy, fitted, harms, policies
 from leveret.cli._streams import amazon_host
 
 WANTED = policies(["mail"], (4, 2), None)
@@ -16,7 +16,7 @@ def test_a_policy_that_shortens_streams_is_named_and_setup_overrides_it(definiti
     said = "; ".join(harms(WANTED, [theirs]))
     assert "cancelled jobs may run" in said
     assert "may delete pauses, schedules and priorities" in said
-    assert harms(WANTED, [theirs, *(winning(policy, [theirs]) for policy in WANTED)]) == []
+    assert harms(WANTED, [theirs, *fitted(WANTED, [theirs])]) == []
 
 
 def test_a_policy_for_other_kinds_of_queues_does_not_shorten_streams():

@@ -96,7 +96,9 @@ def test_a_program_gets_results_and_failures(plugin: Path, program: Path, broker
     assert said.pop("arguments") == "bad_arguments||args[0]: expected number, got string|1"
     if broker == "rabbitmq":
         assert "sends results only to the program that sent the job; keep them in a store" in said.pop("unsupported")
+        assert "cannot tell whether another job has it" in said.pop("chosen")
     else:
+        assert said.pop("chosen") == "4 order-17"
         assert said.pop("found") == "10"
     assert said.pop("state") == ("pending false" if broker in {"rabbitmq", "rabbitmq with redis"} else "scheduled true")
     assert said == {
@@ -108,7 +110,7 @@ def test_a_program_gets_results_and_failures(plugin: Path, program: Path, broker
         "expired": "expired",
         "soft": "true",
         "running": "0.25waiting false true",
-        "seen": "first tenant=acme try=3 - order-17 succeeded",
+        "seen": "first tenant=acme try=3 - succeeded",
         "priority": "68",
         "polite": "done",
         "parent": "0 2",

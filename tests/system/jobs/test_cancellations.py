@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 
 import leveret
 import pytest
+from leveret._base.job_ids import Label
 from leveret.testing import Engine
 from support.database import run_sql
 from support.paths import APPS
@@ -27,7 +28,7 @@ class Site:
         self.store = store
         self.folder = folder
         self.queue = f"jobs-{uuid.uuid4().hex[:12]}"
-        self.id = f"order-{self.queue}"
+        self.id = Label(f"order-{self.queue}")  # as Celery's ids, which need no store
         self.app = leveret.App(url)
 
         @self.app.task(name="remind", queue=self.queue)

@@ -292,12 +292,3 @@ def test_rabbitmq_without_a_store_says_what_is_missing(node: RabbitNode, sender:
         said = send_by_cpp(sender, node.url, queue, "work", 1, "idempotency_key=k")
         assert "cannot prevent duplicates of this job" in said
         assert "cannot store idempotency keys; add ?results=redis://" in said
-
-
-def test_a_chosen_id_is_a_label_on_rabbitmq_without_a_store(node: RabbitNode, tmp_path: Path) -> None:
-    place = Place(node.url, "", tmp_path)
-    chosen = f"order-{uuid.uuid4().hex}"
-    with leveret.App(node.url) as app, place.worker():
-        job = app.send_task("until_end", ["succeeded"], queue=place.queue, id=chosen)
-        assert job.id == chosen
-        job.result(timeout=PATIENCE)

@@ -8,6 +8,7 @@ import leveret
 import pytest
 from leveret._admin.jobs.lookup import find_job
 from leveret._admin.jobs.records import note_start
+from leveret._base.job_ids import Label
 from leveret._tasks.publishing import connection_of
 from support.processes import leveret as command
 from support.processes import until
@@ -99,7 +100,7 @@ def test_on_rabbitmq_a_job_with_a_chosen_id_shows_its_progress(node, tmp_path, h
             leveret.current_job().set_progress(0.5, "half")
             go.wait(60)
 
-        job = export.options(id=uuid.uuid4()).send()
+        job = export.options(id=Label(uuid.uuid4())).send()  # as Celery's ids, which need no store
         with app.worker():
             try:
                 until(lambda: job.progress() == (0.5, "half"), "the progress has come")

@@ -106,8 +106,14 @@ void failures(const leveret::producer& producer) {
 }
 
 void options(const leveret::producer& producer) {
-  const auto job = producer.task("seen").id("order-17").header("tenant", "acme").header("try", 3).send<std::string>();
-  std::cout << "seen " << job.result(kPatience) << ' ' << job.id() << ' ' << job.state() << '\n';
+  const auto job = producer.task("seen").header("tenant", "acme").header("try", 3).send<std::string>();
+  std::cout << "seen " << job.result(kPatience) << ' ' << job.state() << '\n';
+  try {
+    const auto chosen = producer.task("scale").id("order-17").send<double>(2, 2);
+    std::cout << "chosen " << chosen.result(kPatience) << ' ' << chosen.id() << '\n';
+  } catch (const leveret::unsupported& wrong) {
+    std::cout << "chosen " << wrong.what() << '\n';
+  }
   const auto low = producer.task("scale").priority(leveret::priority::low).send<double>(2, 3);
   const auto high = producer.task("scale").priority(leveret::priority::high).send<double>(2, 4);
   std::cout << "priority " << low.result(kPatience) << high.result(kPatience) << '\n';

@@ -113,7 +113,6 @@ def test_the_page_loses_no_job(tmp_path):
         until(lambda: log.read_text().count("  stop ") == 3 and len(lines(done)) > 500, "the workers run jobs")
         os.killpg(terminals[0].pid, signal.SIGKILL)
         until(lambda: len(lines(done)) > 2000, "the others go on")
-        node.save_new_queues()
         node.kill()
         until(lambda: "connection_lost" in log.read_text(), "the workers name the lost connection", 20)
         node.start()

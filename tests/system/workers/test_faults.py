@@ -194,7 +194,6 @@ def test_a_broker_that_comes_back_finds_its_worker_and_no_job_is_lost(
     with broker.worker(effects, "--burst") as worker:
         until(lambda: len(broker.effects()) > 2_000, "the run is on")
         if how == "kill":
-            node.save_new_queues()
             node.kill()
             node.start()
         else:

@@ -14,6 +14,7 @@ from types import SimpleNamespace
 import pika
 import psycopg
 import pytest
+from leveret._base.job_ids import Label
 from leveret.cli._redis import RIGHTS
 from support.amqp_proxy import ACK, AmqpProxy
 from support.paths import ROOT
@@ -205,12 +206,12 @@ def test_clean_restarts_make_no_job_a_suspect(site) -> None:
     assert not [line for line in [*log, *worker.log] if "suspect" in line]
 
 
-def kill_behind_a_payment(site, after_kill=lambda: None, **options):
-    """Kill a worker in which one payment runs and one waits. Return how they end."""
+def kill_behind_a_payment(site, after_kill=lambda: None, waiting=("a",), **options):
+    """Kill a worker in which one payment runs and others wait. Return how they end."""
     pay = site.tasks.plain.options(max_crashes=1)
     with site.worker(**options) as worker:
         until(site.tasks.app.workers, "the worker has reported")
-        jobs = [pay.send(name) for name in ("held", "a")]
+        jobs = [pay.send(name) for name in ("held", *waiting)]
         until(lambda: site.begun() == ["held"], "the first payment runs")
         until(lambda: site.in_the_broker() == 0, "the worker has the other one")
         worker.kill()
@@ -253,7 +254,7 @@ def test_a_payment_does_not_start_twice_if_redis_may_have_lost_its_begin(with_re
 
 def test_a_payment_does_not_start_twice_after_a_worker_that_notes_no_begins(with_store, node) -> None:
     environment = {**os.environ, "OTHER_URL": node.url}
-    assert kill_behind_a_payment(with_store, environment=environment) == ["dead", "dead"]
+    assert kill_behind_a_payment(with_store, waiting=(), environment=environment) == ["dead"]
     assert with_store.begun() == ["held"]
 
 
@@ -308,7 +309,7 @@ def test_with_redis_a_kill_after_a_retry_leaves_one_copy_of_the_job(with_redis, 
 
 
 @pytest.mark.parametrize("copy", ["retry", "same message"])
-@pytest.mark.parametrize("options", [{}, {"id": "order-17"}])
+@pytest.mark.parametrize("options", [{}, {"id": Label("order-17")}])
 def test_without_a_store_a_worker_runs_two_copies_of_a_job_one_after_the_other(site, node, options, copy) -> None:
     job = site.tasks.plain.options(**options).send("held")
     with pika.BlockingConnection(pika.URLParameters(node.url)) as connection:

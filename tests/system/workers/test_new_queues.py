@@ -1,5 +1,8 @@
 """RabbitMQ shows a new queue before it runs, and runs it before it is on the disk."""
 
+import signal
+import threading
+import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -8,6 +11,7 @@ from pathlib import Path
 import leveret
 import pika
 import pytest
+from support.amqp_proxy import AmqpProxy
 from support.processes import PATIENCE, Broker, until
 from support.rabbitmq_node import ELECT_LEADERS, RabbitNode
 
@@ -15,6 +19,7 @@ pytestmark = pytest.mark.long("holds up the broker, or starts many workers")
 
 CLOSED = "Error on AMQP connection"
 CREATING = "leveret.creating"
+DECLARED, PURGED, DELETED = (50, 11), (50, 31), (50, 41)
 
 
 @pytest.fixture
@@ -163,3 +168,57 @@ def test_the_manuals_command_starts_a_queue_that_a_crash_has_left_without_a_lead
             worker.wait_log(f"rabbitmqctl eval '{ELECT_LEADERS}'")
         node.ctl("eval", ELECT_LEADERS)
         assert run_a_job(node.url, "mail") == 42
+
+
+@pytest.mark.parametrize("how", ["plain", "created by another", pytest.param("delayed", marks=SLOW)])
+def test_a_job_in_a_new_queue_survives_a_crash_just_after_its_send(how):
+    with RabbitNode() as node:
+        run_a_job(node.url, "older")  # so that only the queue is new, and not the server's streams
+        node.save_new_queues()
+        with leveret.App(node.url) as app, leveret.App(node.url) as another:
+            if how == "created by another":
+                another.client().declare("mail")
+            app.send_task("note", queue="mail", ignore_result=True, delay=3 if how == "delayed" else 0)
+            node.kill()
+        node.start()
+        ran = threading.Event()
+        with leveret.App(node.url) as app:
+            app.task(name="note", queue="mail")(lambda: ran.set())  # noqa: PLW0108 - a task has no self
+            with app.worker(threads=1):
+                assert ran.wait(PATIENCE + 30)  # a restart can hold a delay up for 180 s
+
+
+def test_the_first_delayed_send_waits_while_a_slow_server_creates_the_levels(node, url):
+    def answer_slowly(frame, send):
+        if frame.method == DECLARED and b"leveret.delay" in frame.payload:
+            time.sleep(0.4)
+        send(frame)
+
+    with (
+        AmqpProxy(node, answer_slowly) as proxy,
+        leveret.App(proxy.url + url.rpartition("/")[2], publish_deadline=5) as app,
+    ):
+        app.send_task("note", queue="mail", ignore_result=True, delay=86_400)  # 22 levels take 9 s
+
+
+def test_a_busy_worker_that_stops_deletes_no_queue(node, url, effects, tmp_path):
+    methods, ran = [], tmp_path / "ran"
+    ran.touch()
+
+    def note(frame, send):
+        methods.append((frame.method, frame.payload))
+        send(frame)
+
+    with leveret.App(url) as app, AmqpProxy(node, note) as proxy:
+        for n in range(60):
+            app.send_task("gated", [str(ran), n, str(tmp_path / str(n))], queue="mail", ignore_result=True)
+        with Broker(proxy.url + url.rpartition("/")[2], "mail", tmp_path).worker(effects, threads=64) as worker:
+            until(lambda: len(ran.read_text().splitlines()) == 60, "all jobs run")
+            worker.signal(signal.SIGTERM)
+            worker.wait_log("stopping")
+            for n in range(60):  # each is acknowledged alone
+                (tmp_path / str(n)).touch()
+                until(lambda n=n: proxy.held("mail") == 59 - n, "it is acknowledged")
+            worker.summary()
+    assert any(method == PURGED for method, _ in methods), "it has waited for the disk"
+    assert not any(method == DELETED for method, _ in methods)

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import time
 import uuid
 from contextlib import ExitStack
 
@@ -22,6 +23,12 @@ def pay(account, number=0):
     with open("paid", "a") as paid:
         paid.write(f"{number} ")
     return os.environ["NAME"]
+
+@app.task(name="hang", ordered=True, key="account", max_crashes=1)
+def hang(account):
+    with open("hangs", "a") as hangs:
+        hangs.write(os.environ["NAME"] + " ")
+    time.sleep(600)
 
 @app.task(name="slow")
 def slow():
@@ -65,10 +72,8 @@ def test_another_worker_runs_ordered_payments_while_one_waits_for_its_last_job(s
     assert [job.result(PATIENCE) for job in [pay.send(account) for account in range(20)]] == ["second"] * 20
 
 
-@pytest.mark.parametrize(
-    ("site", "paid"), [(None, "0 2 1 "), ("redis", "0 1 2 "), ("sql", "0 1 2 ")], indirect=["site"]
-)
-def test_a_payment_that_is_on_its_way_to_a_worker_that_stops_runs_in_another(site, node, tmp_path, paid):
+@pytest.mark.parametrize("site", [None, "redis", "sql"], indirect=True)
+def test_a_payment_that_is_on_its_way_to_a_worker_that_stops_runs_in_another(site, node, tmp_path):
     _, pay, proxy, start = site
     first = start("first", proxy.port)
     assert pay.send(2).result(PATIENCE) == "first"  # in another part of the queue, where it may still be unsettled
@@ -80,4 +85,35 @@ def test_a_payment_that_is_on_its_way_to_a_worker_that_stops_runs_in_another(sit
     first.wait()
     start("second", node.port)
     assert [job.result(PATIENCE) for job in jobs] == ["second"] * 2
-    assert (tmp_path / "paid").read_text() == paid  # without a store, only a new message shows that it has not begun
+    assert (tmp_path / "paid").read_text() == "0 1 2 "
+
+
+def test_payments_keep_their_order_while_workers_come_and_go(site, node, tmp_path):
+    _, pay, _, start = site
+    worker, jobs = start("0", node.port), []
+    for name in range(1, 5):
+        worker.signal(signal.SIGTERM)
+        while worker.process.poll() is None:
+            jobs.append(pay.send(1, len(jobs)))
+            time.sleep(0.01)  # so that the queue is often empty
+        worker = start(str(name), node.port)
+        jobs[-1].result(PATIENCE)
+    assert (tmp_path / "paid").read_text().split() == [str(number) for number in range(len(jobs))]
+
+
+def test_a_payment_that_was_returned_unbegun_is_dead_after_a_kill_in_the_next_worker(site, node, tmp_path):
+    app, _, _, start = site
+    first = start("first", node.port)
+    for _ in range(2):
+        app.send_task("slow", queue="default")
+    until(lambda: len(app.workers()[0].running) == 2, "both threads are busy")
+    job = app.task(name="hang", ordered=True, key="account", max_crashes=1)(lambda account: account).send(1)
+    until(lambda: sum(queue.prefetched_jobs for queue in app.queues()) == 1, "the payment waits in the worker")
+    first.signal(signal.SIGTERM)
+    second = start("second", node.port)
+    until((tmp_path / "hangs").exists, "the payment begins")
+    second.kill()
+    start("third", node.port)
+    with pytest.raises(leveret.JobDead, match="crashed"):
+        job.result(PATIENCE)
+    assert (tmp_path / "hangs").read_text() == "second "
