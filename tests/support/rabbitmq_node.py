@@ -36,6 +36,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from functools import partial
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
@@ -493,15 +494,12 @@ def _serve() -> int:
             try:
                 if words[0] == "quit":
                     break
-                if words[0] == "expect":
-                    node.expect_crash(words[1])
-                    print("ok", flush=True)
-                    continue
                 if words[0] == "ctl":
                     print("ok " + node.ctl(*words[1:]).strip().replace("\n", " "), flush=True)
                     continue
                 {
                     "check": node.check,
+                    "expect": partial(node.expect_crash, words[-1]),
                     "kill": node.kill,
                     "stop": node.stop_node,
                     "start": node.start,

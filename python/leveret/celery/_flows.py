@@ -180,9 +180,8 @@ class Launch:
         sent: list[leveret.Job[Any]] = []
         try:
             for part in split(app, chain):
-                sent.append(
-                    _walker(app, part, added).options(id=Label(part["id"])).send(part, self._root, self._parent)
-                )  # noqa: PERF401 - an error must find them
+                walker = _walker(app, part, added).options(id=Label(part["id"]))
+                sent.append(walker.send(part, self._root, self._parent))  # one by one: an error must find them
             if self._start is None:
                 _walker(app, chain, added).options(ignore_result=True).send(chain, self._root, self._parent)
             else:

@@ -224,7 +224,8 @@ def longest_job(
     told: list[str] = []
     for queue in queues:
         policy = applied(queue, found)
-        timeouts = arguments(queue).get("x-consumer-timeout"), policy and policy.definition.get("consumer-timeout")
+        by_policy = policy.definition.get("consumer-timeout") if policy else None
+        timeouts = arguments(queue).get("x-consumer-timeout"), by_policy
         timeout = min(filter(None, timeouts), default=None)
         held = f"{timeout / 60_000:,.0f} minutes" if timeout else "consumer_timeout in rabbitmq.conf, 30 by default"
         told.append(f"jobs of {queue} run again after {held}")

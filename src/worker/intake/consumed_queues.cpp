@@ -35,6 +35,29 @@ std::uint32_t first_most(const tracker_context& c, const consumed_queue& queue) 
   return std::max(most / queue.window_shares(), 1u);
 }
 
+window size_of_window(const tracker_context& c, const consumed_queue& queue) {
+  if (queue.suspects || queue.ordered) return {queue.throttled ? 0u : 1u, c.settings.most.bytes, 1};
+  if (queue.large) {
+    // None is taken in advance. For its bytes, one job needs a quarter of the memory that many small ones do.
+    const std::uint32_t most = std::min(c.handlers.threads(), queue.most);
+    return {queue.throttled ? 0 : most, 4 * c.settings.most.bytes, most};
+  }
+  // A worker takes the same number of messages in advance, however many shards a queue has. The queues for its
+  // priorities share the bytes too.
+  const std::uint32_t shards = queue.window_shares();
+  const std::uint32_t family = queue.head().family;
+  const std::uint32_t size = queue.size.size();
+  std::uint32_t messages = std::max(size / shards, std::min(size, c.handlers.threads()));
+  // If the broker pushes messages, the window is large anyway. Otherwise all of these jobs may be running, and a free
+  // thread would find only jobs of other priorities.
+  if (!c.can.pushes_messages && queue.rivals) {
+    const std::uint32_t running = std::clamp(size, c.handlers.handler_threads(), c.handlers.threads());
+    messages = std::min(messages + running, c.settings.most.messages);
+  }
+  return {queue.throttled ? 0 : std::max(messages, queue.collects),
+          std::max<std::uint64_t>(c.settings.most.bytes / family, 1), std::max(queue.most, queue.collects)};
+}
+
 /// For tasks that expect to run for longer than the broker allows.
 void warn_of_long_tasks(const tracker_context& c, const consumed_queue& queue, const std::string& remedy) {
   if (remedy.empty() || c.settings.tasks == nullptr || !queue.may_have_shards()) return;
@@ -251,32 +274,9 @@ void consumed_queues::look_for_shards(consumed_queue& queue) {
 }
 
 window consumed_queues::window_of(const consumed_queue& queue) const {
-  window w = size_of_window(queue);
+  window w = size_of_window(c_, queue);
   w.starts_once = queue.pulled;
   return w;
-}
-
-window consumed_queues::size_of_window(const consumed_queue& queue) const {
-  if (queue.suspects || queue.ordered) return {queue.throttled ? 0u : 1u, c_.settings.most.bytes, 1};
-  if (queue.large) {
-    // None is taken in advance. For its bytes, one job needs a quarter of the memory that many small ones do.
-    const std::uint32_t most = std::min(c_.handlers.threads(), queue.most);
-    return {queue.throttled ? 0 : most, 4 * c_.settings.most.bytes, most};
-  }
-  // A worker takes the same number of messages in advance, however many shards a queue has. The queues for its
-  // priorities share the bytes too.
-  const std::uint32_t shards = queue.window_shares();
-  const std::uint32_t family = queue.head().family;
-  const std::uint32_t size = queue.size.size();
-  std::uint32_t messages = std::max(size / shards, std::min(size, c_.handlers.threads()));
-  // If the broker pushes messages, the window is large anyway. Otherwise all of these jobs may be running, and a free
-  // thread would find only jobs of other priorities.
-  if (!c_.can.pushes_messages && queue.rivals) {
-    const std::uint32_t running = std::clamp(size, c_.handlers.handler_threads(), c_.handlers.threads());
-    messages = std::min(messages + running, c_.settings.most.messages);
-  }
-  return {queue.throttled ? 0 : std::max(messages, queue.collects),
-          std::max<std::uint64_t>(c_.settings.most.bytes / family, 1), std::max(queue.most, queue.collects)};
 }
 
 void consumed_queues::resize(const consumed_queue& queue) {

@@ -83,7 +83,6 @@ class consumed_queues {
   /// Searches for the shards of a queue, starting with this number.
   void find_shards(consumed_queue& queue, std::uint32_t shard, std::function<void()> then);
   void look_for_shards(consumed_queue& queue);
-  [[nodiscard]] window size_of_window(const consumed_queue& queue) const;
   void follow_pauses();
   void unsubscribe(consumed_queue& queue);
 

@@ -123,9 +123,9 @@ void consumers::warn_of_long_jobs() {
     const found_queue* const known = subs_.known(queue);
     const std::string remedy = remedy_for_long_jobs(context_.broker, queue, known == nullptr ? found_queue{} : *known);
     if (remedy.empty()) continue;
-    context_.warn("job_too_long", "a job of \"" + queue + "\" has run for " + in_seconds(age) +
-                                      "; by default RabbitMQ starts it again after " +
-                                      in_seconds(context_.lim.consumer_timeout) + ": " + remedy);
+    std::string text = "a job of \"" + queue + "\" has run for " + in_seconds(age);
+    text += "; by default RabbitMQ starts it again after " + in_seconds(context_.lim.consumer_timeout) + ": ";
+    context_.warn("job_too_long", text + remedy);
   }
 }
 

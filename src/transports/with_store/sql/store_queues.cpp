@@ -96,7 +96,7 @@ void store_queues::update(const source_ptr& s) {
 
 void store_queues::declare(const std::string& queue, transport::done then) {
   sql_.store.declare(queue, [add = sql_.calls.guarded([this, queue] { declared_.insert(queue); }),
-                             then = std::move(then)](transport::declared, const maybe_failure& why) {
+                             then = std::move(then)](const transport::declared&, const maybe_failure& why) {
     if (!why) add();
     then(why);
   });
@@ -152,7 +152,7 @@ void store_queues::publish(const source_ptr& s, delivery d) {
     }
     unsubscribe(*s);  // until the next poll
     release(token);
-    if (outcome.why.code == errc::not_found) sql_.broker.declare(s->queue, [](auto, const maybe_failure&) {});
+    if (outcome.why.code == errc::not_found) sql_.broker.declare(s->queue, [](const auto&, const maybe_failure&) {});
     if (had_failed || outcome.why.code == errc::closed || !warn_) return;
     warn_("jobs_stay_in_store", "cannot move jobs of \"" + s->queue + "\" from " + sql_.store.where() + " to " +
                                     sql_.broker.where() + ": " + outcome.why.text + "; tried again each second");
