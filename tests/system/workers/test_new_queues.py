@@ -213,7 +213,7 @@ def test_a_busy_worker_that_stops_deletes_no_queue(node, url, effects, tmp_path)
         for n in range(60):
             app.send_task("gated", [str(ran), n, str(tmp_path / str(n))], queue="mail", ignore_result=True)
         with Broker(proxy.url + url.rpartition("/")[2], "mail", tmp_path).worker(effects, threads=64) as worker:
-            until(lambda: len(ran.read_text().splitlines()) == 60, "all jobs run")
+            until(lambda: sum(map(bool, ran.read_text().splitlines())) == 60, "all jobs run")
             worker.signal(signal.SIGTERM)
             worker.wait_log("stopping")
             for n in range(60):  # each is acknowledged alone
