@@ -51,8 +51,8 @@ void claimed_work::has_thread(const std::shared_ptr<work>& place) {
 void claimed_work::on_answer(key_answer answer) {
   loop_.cancel(patience_);
   if (ended_) return;
-  if (stop_ || answer == key_answer::give_back) return give_back();
-  if (answer == key_answer::start) return run_job();
+  if (!stop_ && answer == key_answer::start) return run_job();
+  if (stop_ || winds_down_ || answer == key_answer::give_back) return give_back();
   place_->release_thread();
   has_thread_ = false;
   loop_.after(kKeyPatience, [at = weak_from_this()] {
@@ -91,6 +91,11 @@ bool claimed_work::has_unstarted() const noexcept { return !stop_ && !ended_ && 
 void claimed_work::stop_starting() {
   stop_ = true;
   (job_ ? job_ : place_)->stop_starting();
+}
+
+void claimed_work::wind_down() {
+  winds_down_ = keeps_place_ && has_thread_;
+  if (!winds_down_) stop_starting();
 }
 
 void claimed_work::abandon_running() {

@@ -35,9 +35,14 @@ class claimed_work final : public work, public std::enable_shared_from_this<clai
   /// Called by `run`.
   claimed_work(delivery d, pool& p, loop& l, key_release key, ended on_ended);
 
+  /// For a job that would lose its place in an order if it went back with its mark. Once that mark is on its way, the
+  /// job runs although the worker winds down.
+  void keep_place() noexcept { keeps_place_ = true; }
+
   [[nodiscard]] bool started() const noexcept override;
   [[nodiscard]] bool has_unstarted() const noexcept override;
   void stop_starting() override;
+  void wind_down() override;
   void abandon_running() override;
 
   [[nodiscard]] std::vector<result_chunk> take_results() override;
@@ -65,6 +70,8 @@ class claimed_work final : public work, public std::enable_shared_from_this<clai
   loop::timer_id patience_ = 0;  // ends the thread's wait
   bool asked_ = false;           // `place_` has reported its thread
   bool has_thread_ = false;
+  bool keeps_place_ = false;
+  bool winds_down_ = false;  // and has let the job go on
   bool stop_ = false;
   bool ended_ = false;
 };

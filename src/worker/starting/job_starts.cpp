@@ -28,7 +28,9 @@ std::shared_ptr<work> job_starts::start(const consumed_queue& queue, delivery&& 
           return collector->collect(std::move(job), std::move(then));
         };
       }
-      return claimed_work::run(std::move(d), c_.handlers, c_.events, before, std::move(on_ended), std::move(collect));
+      auto w = claimed_work::run(std::move(d), c_.handlers, c_.events, before, std::move(on_ended), std::move(collect));
+      if (queue.ordered && gets_mark(c_.can, w->what().msg)) w->keep_place();
+      return w;
     }
   }
   if (collector != nullptr) return collector->collect(std::move(d), std::move(on_ended));

@@ -117,3 +117,18 @@ def test_a_payment_that_was_returned_unbegun_is_dead_after_a_kill_in_the_next_wo
     with pytest.raises(leveret.JobDead, match="crashed"):
         job.result(PATIENCE)
     assert (tmp_path / "hangs").read_text() == "second "
+
+
+@pytest.mark.parametrize("site", ["redis", "sql"], indirect=True)
+def test_a_payment_keeps_its_place_if_its_worker_stops_while_it_marks_the_begin(site, node, tmp_path):
+    _, pay, _, start = site
+    (paid := tmp_path / "paid").touch()
+    jobs = list(pay.send_many([(1, number) for number in range(600)]))
+    for name in range(5):
+        before = len(paid.read_text().split())
+        worker = start(str(name), node.port)
+        until(lambda before=before: len(paid.read_text().split()) >= min(before + 3, len(jobs)), "it is busy")
+        worker.stop()
+    start("last", node.port)
+    until(lambda: len(paid.read_text().split()) >= len(jobs), "all are paid")
+    assert paid.read_text().split() == [str(number) for number in range(len(jobs))]
