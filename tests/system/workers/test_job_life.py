@@ -230,6 +230,22 @@ def test_with_redis_too(with_redis) -> None:
     assert with_redis.begun() == ["held", "a"]
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_payments_that_are_older_than_what_redis_knows_survive_a_kill(with_redis, restarts) -> None:
+    site = with_redis
+    jobs = [site.tasks.plain.options(max_crashes=1).send(name) for name in ("held", "a")]
+    if restarts:
+        site.redis.kill()
+        site.redis.start()
+    with site.worker() as worker:
+        until(lambda: site.begun() == ["held"] and site.tasks.app.workers(), "the first payment runs")
+        until(lambda: len(site.redis.cli("KEYS", "leveret:once:fresh*").splitlines()) == 2, "the worker has both")
+        worker.kill()
+    with site.worker():
+        assert site.ends(jobs) == ["dead", "succeeded"]
+    assert site.begun() == ["held", "a"]
+
+
 @pytest.mark.parametrize("loss", ["restart", "flush", "eviction", "no INFO"])
 def test_a_payment_does_not_start_twice_if_redis_may_have_lost_its_begin(with_redis, loss) -> None:
     redis = with_redis.redis

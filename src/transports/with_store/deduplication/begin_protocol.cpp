@@ -26,6 +26,18 @@ bool moves_unbegun_job(const settlement& s, const open_delivery& from) {
 
 }  // namespace
 
+void begin_protocol::look_for_losses() {
+  broker_.results()->intact_since(calls_.guarded([this](std::optional<unix_ms> since, const maybe_failure&) {
+    if (since > 0) intact_since_ = *since;
+  }));
+}
+
+void begin_protocol::note_first_delivery(const message& m) {
+  if (intact_since_ == 0 || !starts_once(m) || !is_unique_id(m.id) || time_of(m.id) >= intact_since_) return;
+  broker_.results()->exchange({marker_name("fresh", m), {}, std::to_string(intact_since_), kMarkerTtl},
+                              [](const std::string&, const maybe_failure&) {});
+}
+
 bool begin_protocol::applies(const routed_settlement& s, const open_delivery& from) {
   return starts_once(from.whole) && (begins_job(s.what) || moves_unbegun_job(s.what, from));
 }

@@ -12,7 +12,14 @@ namespace leveret::core {
 class begin_protocol {
  public:
   /// `broker` has the store's results.
-  begin_protocol(transport& broker, open_deliveries& deliveries) : broker_(broker), deliveries_(deliveries) {}
+  begin_protocol(transport& broker, open_deliveries& deliveries, const open_calls& calls)
+      : broker_(broker), deliveries_(deliveries), calls_(calls) {}
+
+  /// Asks since when the store has lost nothing. Call it regularly: a store notices a loss only when it is asked.
+  void look_for_losses();
+  /// Call it for a message's first delivery. If the message is older than the store's last loss, a missing marker would
+  /// prove nothing. So this writes the marker `fresh`: the job had not begun before that loss.
+  void note_first_delivery(const message& m);
 
   [[nodiscard]] static bool applies(const routed_settlement& s, const open_delivery& from);
   /// Whether this value of the marker says that the job has not begun, but was about to go on in another message.
@@ -30,6 +37,8 @@ class begin_protocol {
  private:
   transport& broker_;
   open_deliveries& deliveries_;
+  const open_calls& calls_;
+  unix_ms intact_since_ = 0;
 };
 
 }  // namespace leveret::core

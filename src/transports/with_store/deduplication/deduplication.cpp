@@ -34,7 +34,7 @@ class deduplicating_transport final : public forwarding_transport, parts::contro
             *broker_, sql == nullptr ? nullptr : &sql->store, *calls_, lim,
             {[this](redeliveries::returned&& one, message whole) { deliver(std::move(one), std::move(whole)); },
              [this](const message& m) { return deliveries_.is_settling(m); }}),
-        begin_(*broker_, deliveries_),
+        begin_(*broker_, deliveries_, *calls_),
         hand_over_(sql, deliveries_),
         through_broker_(*broker_, sql, deliveries_, *calls_, lim),
         unawaited_(deliveries_, *calls_, lim.ack_flush,
@@ -53,6 +53,7 @@ class deduplicating_transport final : public forwarding_transport, parts::contro
     subscriber own;
     own.on_delivery = calls_->guarded([this, to](delivery d) {
       if (redeliveries_.has_past(d)) return redeliveries_.check(to, std::move(d));
+      if (!d.redelivered) begin_.note_first_delivery(d.msg);
       message whole = d.msg;
       deliver({to, std::move(d)}, std::move(whole));
     });
@@ -130,13 +131,12 @@ class deduplicating_transport final : public forwarding_transport, parts::contro
   }
   void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then) override {
     calls_->on_loop([this, on_cancelled] { redeliveries_.forward_cancellations(on_cancelled); });
+    begin_.look_for_losses();  // a worker starts, and has no delivery yet
     broker_->control().watch_cancelled(std::move(on_cancelled), std::move(then));
   }
   void publish_report(report r, done then) override {
     // So that a loss of data is noticed within seconds, and later messages are known to be younger.
-    if (r.kind == kReportWorker && how_it_is().state != health_state::connecting) {
-      broker_->results()->intact_since([](auto, const maybe_failure&) {});
-    }
+    if (r.kind == kReportWorker && how_it_is().state != health_state::connecting) begin_.look_for_losses();
     broker_->control().publish_report(std::move(r), std::move(then));
   }
   void known(const std::string& kind, const std::string& id, reply<std::vector<report>> then) override {

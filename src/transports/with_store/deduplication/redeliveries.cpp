@@ -173,6 +173,10 @@ void redeliveries::read_markers(checked& one, const answers_ptr& all) {
   const message& m = one.what.msg;
   if (sql_ != nullptr && is_unique_id(m.id)) read_parked(one, all, {});
   if (!starts_once(m)) return read_move(one, all);
+  if (sql_ == nullptr) {
+    exchange({marker_name("fresh", m), {}, {}, {}}, all,
+             [&one](std::string since) { one.fresh_marker = std::move(since); });
+  }
   exchange({marker_name("begun", m), {}, {}, {}}, all, [this, &one, all](std::string value) {
     one.begin_marker = std::move(value);
     read_move(one, all);
@@ -316,7 +320,8 @@ void redeliveries::decide(checked&& one, const answers& all) const {
     }
   }
   if (starts_once(whole) && whole.jobs <= 1) {
-    const bool has_all_markers = all.intact_since && *all.intact_since <= time_of(whole.id);
+    const bool has_all_markers = all.intact_since && (*all.intact_since <= time_of(whole.id) ||
+                                                      one.fresh_marker == std::to_string(*all.intact_since));
     const bool has_begun = !one.begin_marker.empty() && !begin_protocol::has_left(one.begin_marker) &&
                            !begin_protocol::is_abandoned(one.begin_marker, whole);
     if (!has_begun && has_all_markers && all.workers && all_mark_begins(*all.workers, whole, calls_.events().wall())) {

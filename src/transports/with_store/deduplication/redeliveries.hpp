@@ -54,6 +54,7 @@ class redeliveries {
     bool lost = false;
     bool goes_on_elsewhere = false;
     bool is_void = false;
+    std::string fresh_marker{};
     std::string left{};  ///< the ids of its jobs in the gate `parked`, or in valid successors
   };
   /// The answers for `checking_`.
