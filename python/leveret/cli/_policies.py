@@ -32,6 +32,7 @@ _PRIORITY = -1
 """Of Leveret's policies. It is below RabbitMQ's default, so that they displace none of the site's."""
 LONGEST_JOB = 30 * 86_400
 """Seconds: `kLongestJob` in `src/transports/rabbitmq/operations/topology.hpp`. A policy can only lower it."""
+NEEDLESS = "missing, and the site's own applies"
 _LEAST_DELIVERIES = 1000
 """Leveret's own delivery limit. With a smaller one, inspecting jobs makes them dead and deletes dead ones."""
 _LEAST_TIMEOUT = 1_800_000
@@ -133,7 +134,8 @@ def fitted(wanted: Sequence[Policy], found: Sequence[Policy]) -> list[Policy]:
         pattern = policy.pattern.removesuffix("$") + r"(?<=\.dead)$"
         for_dead = replace(policy, name=f"{policy.name}.dead", pattern=pattern, queues=(dead,))
         for_dead = _fit(for_dead, [dead], [*site, for_jobs])
-        result += [for_jobs, for_dead] if for_dead.priority > for_jobs.priority else [for_jobs]
+        is_there = any(one.name == for_dead.name for one in found)  # then it must lose the keys that it has taken over
+        result += [for_jobs, for_dead] if is_there or for_dead.priority > for_jobs.priority else [for_jobs]
     return result
 
 
@@ -157,16 +159,24 @@ def advice(wanted: Sequence[Policy], found: Sequence[Policy]) -> list[str]:
     """Say where a site's policy and one of Leveret's meet, once `wanted` is in force."""
     site = _of_site(found)
     told: dict[str, None] = {}
+    displaced: dict[str, dict[str, None]] = {}  # for each of the site's policies, its harmful keys
     for policy in wanted:
         for queue in policy.queues:
             if (rival := applied(queue, site)) is None:
                 continue
-            lacking = {key: value for key, value in policy.definition.items() if key not in rival.definition}
             if rival.priority < policy.priority:
-                clauses = (f"{policy.name} goes before {rival.name}, whose {text}" for text in harm(rival, queue))
-                told.update(dict.fromkeys(clauses))
-            elif lacking and applied(queue, [*site, *wanted]) is rival:
+                keys = (text.partition(" ")[0] for text in harm(rival, queue))
+                displaced.setdefault(rival.name, {}).update(dict.fromkeys(keys))
+                continue
+            lacking = {key: value for key, value in policy.definition.items() if key not in rival.definition}
+            if lacking and applied(queue, [*site, *wanted]) is rival:
                 told[f"{rival.name} applies instead of {policy.name}: add {json.dumps(lacking)} to it"] = None
+    for name, harmful in displaced.items():
+        why = f"its {', '.join(harmful)} would lose or repeat jobs" if harmful else "another policy would lose jobs"
+        told[f"{name} gives way to Leveret's, which copy its other keys, because {why}"] = None
+    for queue in (queue for policy in wanted[1:] for queue in policy.queues):
+        if (one := applied(queue, [*site, *wanted])) and one.definition.keys() & {"max-length", "max-length-bytes"}:
+            told[f"{one.name} limits a queue's length: without a SQL store, a full queue holds up all delays"] = None
     return list(told)
 
 
@@ -377,18 +387,20 @@ class Management:
 
 
 def compare(policy: Policy, found: Sequence[Policy]) -> str:
-    """Return "missing", "as it should be", or how a `fitted` policy differs from the one of its name."""
+    """Return "missing", `NEEDLESS`, "as it should be", or how a `fitted` policy differs from the one of its name."""
     same = next((one for one in found if one.name == policy.name), None)
     site = _of_site(found)
     rivals = [applied(queue, site) for queue in policy.queues if queue not in _HARM_TO_STREAMS]
     if same is None:
         is_needless = all(rival and rival.priority > policy.priority for rival in rivals)
-        return "as it should be" if is_needless else "missing"
+        return NEEDLESS if is_needless else "missing"
     differences = [
         f"{name} is {same.definition.get(name)}, not {value}"
         for name, value in policy.definition.items()
         if same.definition.get(name) != value
     ]
+    if extra := same.definition.keys() - policy.definition.keys() - {"consumer-timeout"}:
+        differences.append(f"it also has {', '.join(sorted(extra))}")
     if same.pattern != policy.pattern:
         differences.append(f"its pattern is {same.pattern}, not {policy.pattern}")
     for rival in filter(None, rivals):
@@ -397,4 +409,8 @@ def compare(policy: Policy, found: Sequence[Policy]) -> str:
             differences.append(f"it displaces the site's own: {priorities}")
         elif same.priority <= rival.priority < policy.priority:
             differences.append(f"it does not apply, because {priorities}")
+    if not differences and same.priority > policy.priority:
+        differences.append(
+            f"its priority is {same.priority}, not {policy.priority}, so it would displace the site's own"
+        )
     return "; ".join(dict.fromkeys(differences)) or "as it should be"

@@ -389,7 +389,9 @@ def policy_status(url: str, queues: Sequence[str], plugin: _policies.Management)
     # How long a job may run is the operator's choice.
     wanted = _policies.fitted(_policies.policies(queues, version, None), found)
     states = {policy.name: _policies.compare(policy, found) for policy in wanted}
-    wrong = [f"{name}: {state}" for name, state in states.items() if state != "as it should be"]
+    wrong = [
+        f"{name}: {state}" for name, state in states.items() if state not in {"as it should be", _policies.NEEDLESS}
+    ]
     wrong += _policies.harms(wanted, found)
     if wrong:
         command = " ".join(["leveret setup", *(f"--queue {queue}" for queue in queues)])

@@ -96,7 +96,30 @@ def test_a_harmful_policy_loses_only_its_harmful_keys():
     ours = {"queue-leader-locator": "balanced", "consumer-timeout": 7_200_000, "target-group-size": 5}
     assert applied("mail", found).definition == {**ours, "max-length": 10}
     assert applied("mail.dead", found).definition == applied("mail.ordered.3.dead", found).definition == ours
-    assert any("goes before theirs, whose message-ttl 1000" in line for line in advice(found[1:], found))
+    [gives_way, holds_up] = advice(found[1:], found)
+    assert gives_way.startswith("theirs gives way to Leveret's, which copy its other keys, because its message-ttl, ")
+    assert holds_up.startswith("leveret.mail limits a queue's length")
+
+
+def test_copied_keys_go_when_the_policy_that_had_them_is_gone():
+    found = after_setup(theirs({"message-ttl": 1000, "max-length": 10, "target-group-size": 5}, 7))[1:]
+    wanted = fitted(policies(["mail"], VERSION, 7200), found)
+    assert [policy.name for policy in wanted] == [policy.name for policy in found]
+    assert all("it also has" in compare(policy, found) for policy in wanted)
+    assert applied("mail.dead", wanted).definition == {
+        "queue-leader-locator": "balanced",
+        "consumer-timeout": 7_200_000,
+    }
+
+
+def test_a_harmless_policy_that_gives_way_with_a_harmful_one_is_named():
+    found = after_setup(theirs({"message-ttl": 1000}), Policy("cap", "^mail$", {"target-group-size": 5}, 9, "all"))
+    assert any(line.startswith("cap gives way") for line in advice(found[2:], found))
+
+
+def test_a_policy_of_leveret_with_a_needlessly_high_priority_is_lowered():
+    found = [replace(policy, priority=10) for policy in after_setup()]
+    assert "its priority is 10, not -1" in compare(fitted(policies(["mail"], VERSION, None), found)[1], found)
 
 
 def test_a_policy_that_harms_only_dead_jobs_goes_on_applying_to_the_others():
