@@ -123,7 +123,8 @@ void process_pool::sort_out(const child_end& end, const std::map<block_key, std:
       text +=
           "; that is above the memory limit of " + std::to_string(alone.size()) + " of its jobs: each runs again alone";
     } else if (!suspects.empty()) {
-      text += culprits.empty() ? "; " + std::to_string(suspects.size()) + " jobs ran in it: each runs again alone"
+      text += culprits.empty() ? "; " + std::to_string(suspects.size()) +
+                                     " jobs ran in it: each that may start twice runs again alone"
                                : "; this counts against " + std::to_string(culprits.size()) + " of the " +
                                      std::to_string(suspects.size()) + " jobs that ran in it";
     }

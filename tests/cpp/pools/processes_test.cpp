@@ -429,7 +429,8 @@ TEST(processes, an_unknown_culprit_is_found_in_quarantine) {
   ASSERT_EQ(o.failures.size(), 1U) << s.log.lines();
   EXPECT_EQ(o.failures[0].id, "m1/4");
   EXPECT_NE(o.failures[0].error.find("SIGKILL"), std::string::npos);
-  EXPECT_NE(s.log.lines().find("4 jobs ran in it: each runs again alone"), std::string::npos) << s.log.lines();
+  EXPECT_NE(s.log.lines().find("4 jobs ran in it: each that may start twice runs again alone"), std::string::npos)
+      << s.log.lines();
 }
 
 TEST(processes, a_job_that_crashed_as_often_as_it_may_is_dead) {
