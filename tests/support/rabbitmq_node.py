@@ -62,7 +62,10 @@ ELECT_LEADERS = "[ra:trigger_election(amqqueue:get_pid(Q)) || Q <- rabbit_amqque
 LINE = re.compile(r"(\d\d:\d\d:\S+ \[\w+\] <[\d.]+>) (.*)")
 CRASH = re.compile(r"crasher:|Error in process|reached_max_restart_intensity")
 """What Erlang logs for a process that has crashed, and for a supervisor that gives up."""
-CUT_OFF = re.compile(r"initial call: rabbit_channel:init/1\n.*\n.*\n *exception exit: noproc\n")
+CUT_OFF = re.compile(
+    r"initial call: rabbit_channel:init/1\n.*\n.*\n *exception exit: "
+    r"(noproc\n|.*writer,send_failed|(.*\n){,3}.*send_command)"
+)
 """How a channel ends if its client is killed or cut off while the server writes to it. Only that channel ends."""
 GIVEN_UP = re.compile(r"supervisor: \{local,.*reached_max_restart_intensity", re.DOTALL)
 
@@ -302,6 +305,11 @@ class RabbitNode:
     def log(self) -> str:
         """Returns what the node has written to its log so far."""
         return (Path(str(self._home)) / "log" / f"{self.name}.log").read_text(errors="replace")
+
+    def has_queue_timeouts(self) -> bool:
+        """Returns whether a queue can have a consumer timeout of its own, as from 3.12 on."""
+        version = self.ctl("eval", "rabbit_misc:version()").strip().strip('"')
+        return tuple(map(int, version.split(".")[:2])) >= (3, 12)
 
     def expect_crash(self, pattern: str) -> None:
         """Allows crashes whose report matches a regular expression, until the next ``check``."""

@@ -52,6 +52,8 @@ def node() -> Iterator[RabbitNode]:
     with RabbitNode(f"consumer_timeout = {CONSUMER_TIMEOUT * 1000}") as running:
         # For channels that are opened from now on: how often they look at the time. It is a minute.
         running.ctl("eval", "application:set_env(rabbit, channel_tick_interval, 500).")
+        if running.has_queue_timeouts():  # Leveret's queues then have a longer one
+            running.ctl("set_policy", "short", "^consuming-", json.dumps({"consumer-timeout": CONSUMER_TIMEOUT * 1000}))
         yield running
 
 

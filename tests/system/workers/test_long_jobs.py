@@ -13,11 +13,6 @@ from support.rabbitmq_node import RabbitNode
 pytestmark = pytest.mark.long("waits for timeouts")
 
 
-def has_queue_timeouts(node):
-    version = node.ctl("eval", "rabbit_misc:version()").strip().strip('"')
-    return tuple(map(int, version.split(".")[:2])) >= (3, 12)
-
-
 def test_a_job_that_outlasts_the_servers_timeout_is_not_taken_back_from_3_12_on():
     with RabbitNode("consumer_timeout = 500") as node, leveret.App(node.url) as app:
         node.ctl("eval", "application:set_env(rabbit, channel_tick_interval, 100)")  # how often it looks
@@ -28,7 +23,7 @@ def test_a_job_that_outlasts_the_servers_timeout_is_not_taken_back_from_3_12_on(
 
         with app.worker(threads=1):
             export.send().result(PATIENCE)
-        assert ("delivery acknowledgement on channel" in node.errors()) != has_queue_timeouts(node)
+        assert ("delivery acknowledgement on channel" in node.errors()) != node.has_queue_timeouts()
 
 
 def test_a_worker_warns_at_its_start_of_a_task_that_may_outlast_the_timeout(node, tmp_path):
@@ -41,7 +36,7 @@ def test_a_worker_warns_at_its_start_of_a_task_that_may_outlast_the_timeout(node
         worker.stop()
     warned = [line for line in worker.log if "may run for over 30 minutes" in line]
     assert ["export" in line and "consumer_timeout" in line for line in warned] == [True] * (
-        not has_queue_timeouts(node)
+        not node.has_queue_timeouts()
     )
 
 
