@@ -64,7 +64,7 @@ CRASH = re.compile(r"crasher:|Error in process|reached_max_restart_intensity")
 """What Erlang logs for a process that has crashed, and for a supervisor that gives up."""
 CUT_OFF = re.compile(
     r"initial call: rabbit_channel:init/1\n.*\n.*\n *exception exit: "
-    r"(noproc\n|.*writer,send_failed|(.*\n){,3}.*send_command)"
+    r"(noproc\n|.*writer,send_failed|(.*\n){,3}.*(send_command|flush,infinity))"
 )
 """How a channel ends if its client is killed or cut off while the server writes to it. Only that channel ends."""
 GIVEN_UP = re.compile(r"supervisor: \{local,.*reached_max_restart_intensity", re.DOTALL)

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import uuid
+from contextlib import suppress
+from itertools import count
 from typing import TYPE_CHECKING
 
+import pika
 import pytest
 from leveret import App, _core
 from support.compiled import compiled
@@ -63,6 +66,19 @@ def _forget_declared_queues(request: pytest.FixtureRequest) -> Iterator[None]:
         if notes := [(name, None) for name, value, _ in client.facts(0)[2] if value and name.startswith("declared/")]:
             client.set_facts(notes)
         client.close(PATIENCE)
+
+
+@pytest.fixture(autouse=True)
+def _drop_delayed_messages(request: pytest.FixtureRequest) -> Iterator[None]:
+    """All queues of the shared node have the same delay levels, and `purge` fails while those have messages."""
+    yield
+    for running in _shared_nodes if "node" in request.fixturenames else ():
+        with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
+            channel = connection.channel()
+            with suppress(pika.exceptions.ChannelClosedByBroker):  # at the first level that does not exist
+                for level in (f"leveret.delay.32ms.v2.{number}" for number in count()):
+                    if channel.queue_declare(level, passive=True).method.message_count:
+                        channel.queue_purge(level)
 
 
 @pytest.fixture(scope="session")
