@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import leveret
 from leveret._admin.jobs.records import note_start
+from leveret._base.job_ids import Label
 from leveret._handlers.interrupts import limited
 from leveret.celery import _flows, _original, _replacing, _sending, _sentry, signals, states
 from leveret.celery._failures import Again, End, ExceptionInfo, end_of, marker, note_arguments, revoked
@@ -439,7 +440,7 @@ class Ids(leveret.Middleware):
         """Give a job without an id a UUID, and send the signals."""
         if job.id is not None:
             return
-        job.id = uuid()
+        job.id = Label(uuid())
         if not _is_for_apply_async(self._task, job.headers):
             prepared: _sending.Prepared = {"task": job.task, "id": job.id, "args": job.args, "kwargs": job.kwargs}
             prepared |= {"options": {"queue": job.queue, "headers": job.headers}, "made": time.time()}

@@ -40,6 +40,8 @@ def test_each_way_to_choose_an_id_is_refused(url):
 def test_celerys_task_id_is_accepted(url):
     with Celery("shop", broker=url) as celery:
         assert celery.send_task("shop.mail", task_id="mail-17").id == "mail-17"
+        mail = celery.task(name="shop.mail")(lambda: None)
+        assert len(celery.leveret.tasks[mail.name].send_many([(), ()])) == 2  # Celery gives each an id
 
 
 def test_a_purge_fails_only_if_scheduled_jobs_stay(url):
