@@ -82,7 +82,7 @@ def dumping(url):
 @pytest.mark.parametrize("release", DUMPS)
 def test_a_release_keeps_its_rows_and_gets_the_schema_of_a_new_database(postgres, release, new_definitions):
     url = restored(postgres, release)
-    tables = query(url, COLUMNS)
+    tables = [table for table in query(url, COLUMNS) if table[0] != "leveret_migration"]  # which this test empties
 
     def rows():
         with connect(url) as db:
