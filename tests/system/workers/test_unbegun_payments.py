@@ -76,6 +76,16 @@ def test_a_kill_makes_only_the_running_payments_dead(site, pool):
     assert len(site.began()) == len(set(site.began())) == 24
 
 
+def test_a_worker_with_more_threads_than_channels_for_pulls_fills_them_all(site):
+    (site.folder / "hold").touch()
+    jobs = [site.pay("a", str(n)) for n in range(60)]
+    site.start("--processes", "1", "--threads", "40")
+    until(lambda: len(site.began()) == 40, "each thread has a payment")
+    (site.folder / "hold").unlink()
+    assert site.dead(jobs) == []
+    assert sorted(site.began(), key=int) == [str(n) for n in range(60)]
+
+
 def test_a_kill_among_quick_payments_makes_at_most_those_of_a_moment_dead(site):
     jobs = [site.pay(queue, f"{queue}{n}", 0.01) for n in range(100) for queue in QUEUES]
     worker = site.start()
